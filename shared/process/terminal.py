@@ -30,6 +30,7 @@ def escape_unprintable() -> None:
 
 
 def _escape(error: UnicodeError) -> tuple[str | bytes, int]:
+    assert isinstance(error, UnicodeEncodeError), "standard output only encodes"
     try:
         return codecs.lookup_error("surrogateescape")(error)  # a file name keeps its bytes
     except UnicodeError:

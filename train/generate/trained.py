@@ -70,7 +70,7 @@ def find_networks_of_spans(spans: Iterable[Mapping[str, Any]]) -> set[str]:
 
 def _find_untrained(history: Mapping[str, Any]) -> set[str]:
     """Returns the networks that were untrained when the run started, and that none of its steps has trained."""
-    at_start = set(history.get("new_parts", ()))
+    at_start = set[str](history.get("new_parts", ()))
     trained_earlier = _find_networks_of_base(history)
     if trained_earlier is not None:
         at_start |= _NETWORKS - trained_earlier

@@ -150,7 +150,7 @@ def _find_nearest(z: Float32[np.ndarray, "H W"]) -> tuple[Float32[np.ndarray, "H
     distances_px, nearest = cv2.distanceTransformWithLabels(
         is_empty.view(np.uint8), cv2.DIST_L2, 3, labelType=cv2.DIST_LABEL_PIXEL
     )
-    return distances_px, z[~is_empty][nearest - 1]
+    return distances_px, z[~is_empty][np.asarray(nearest, np.intp) - 1]
 
 
 def _to_unit_of_depth(clip: AnnotatedClip, z: Float32[np.ndarray, "T H W"], static: Masks) -> Cameras:
