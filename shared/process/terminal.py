@@ -30,7 +30,7 @@ def escape_unprintable() -> None:
 
 
 def _escape(error: UnicodeError) -> tuple[str | bytes, int]:
-    assert isinstance(error, UnicodeEncodeError), "standard output only encodes"
+    assert isinstance(error, UnicodeEncodeError | UnicodeDecodeError)  # a captured output is also read
     try:
         return codecs.lookup_error("surrogateescape")(error)  # a file name keeps its bytes
     except UnicodeError:
