@@ -151,14 +151,17 @@ def test_a_long_seeded_epoch_has_short_tasks_in_the_same_order(out: Path, monkey
 
 def test_it_is_counted_without_reading_and_gives_tensors_beside_text(out: Path, tmp_path: Path) -> None:
     expected = next(iter(DataLoader(read_expected(out, 0, seed=0, **CAMERAS), batch_size=3)))
-    dataset = worldreel.ray_dataset(folder := shutil.copytree(out, tmp_path / "out"), seed=0, epoch=0, **CAMERAS)
+    dataset = worldreel.ray_dataset(out, seed=0, epoch=0, **CAMERAS)
 
     batch = next(iter(dataset.iter_torch_batches(batch_size=3)))
 
     assert {name: type(value) for name, value in batch.items()} == {name: type(v) for name, v in expected.items()}
     assert_same_items(unbatch([batch]), unbatch([expected]))
+
+    # This is a new dataset, because Ray may remember the rows of an abandoned iteration as the count.
+    unread = worldreel.ray_dataset(folder := shutil.copytree(out, tmp_path / "out"), **CAMERAS)
     shutil.rmtree(folder / "shards")
-    assert dataset.count() == NUM_CLIPS
+    assert unread.count() == NUM_CLIPS
 
 
 def test_rows_are_the_batches_of_the_other_readers(tmp_path: Path) -> None:
