@@ -13,7 +13,6 @@ from ....shared.geometry.resize import Resize, Size
 from ....shared.labels.weights import LabelWeights
 from ....shared.shards import kept
 from ....shared.shards.row_types import SelectionRow
-from ....train.data.targets import measure_scene
 from .labels import LABELS, LENGTHS
 
 Item = dict[str, Any]
@@ -79,6 +78,8 @@ def build_item(
     item |= _to_tensors({name: value for name, value in item.items() if isinstance(value, np.ndarray)})
 
     if normalize:  # as in training, no pixel filter changes the unit
+        from ....train.data.targets import measure_scene  # it would delay the start of every loader worker
+
         scene = measure_scene(weights or kept.read_weighted(dataset_folder, row, ["points"]), resize)
         _normalize_lengths(item, float(scene.scale))
     return item
