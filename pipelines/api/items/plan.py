@@ -23,8 +23,8 @@ class Pick(NamedTuple):
     """One appearance of a clip in an epoch."""
 
     clip: int
-    repeat: int = 0
-    num_repeats: int = 1
+    repeat: int
+    num_repeats: int
 
 
 class Mixture:
@@ -49,7 +49,7 @@ class Mixture:
         if self.num_items > MAX_MIXED_ITEMS:
             raise InputError(
                 f"with these shares, an epoch needs {self.num_items:,} items to show every clip, expected at most "
-                f"{MAX_MIXED_ITEMS:,}. Give the largest folder a larger share, or curate it with `--set best.clips=N`."
+                f"{MAX_MIXED_ITEMS:,}. Give the largest folder a larger share."
             )
 
     def pick(self, items: Int64[np.ndarray, " N"]) -> tuple[Int64[np.ndarray, " N"], ...]:
