@@ -16,6 +16,7 @@ from torch import Tensor
 from ..shared import camera
 from ..shared.clip import AnnotatedClip, Flow, depth_maps
 from ..shared.geometry import warp
+from ..shared.geometry.views import Reprojection, relative_poses
 from ..shared.labels.occlusion import SAME_SURFACE
 from ..shared.labels.pixel_filter import REFERENCE_SIDE_PX
 from ..shared.labels.weights import find_uncertain_sky
@@ -176,14 +177,12 @@ class View:
             return None
 
         start = torch.arange(0, max(0, self.num_frames - stride), every)
-        target_from_source = camera.invert(self.world_from_cam[start + stride]) @ self.world_from_cam[start]
+        target_from_source = relative_poses(self.world_from_cam, start, start + stride)
         if not translates:
             target_from_source[:, :3, 3] = 0
 
         p_cam = camera.unproject(self.uv, self.z[start], self.intrinsics[start, None])
-        p_target = camera.transform(target_from_source[:, None], p_cam)
-        uv = camera.project(p_target, self.intrinsics[start + stride, None])
-        z = p_target[..., 2]
+        uv, z = Reprojection.of(p_cam, target_from_source, self.intrinsics[start + stride]).project()
         usable = (self.z[start] > 0) & self.static[start] & (z > 0) & warp.in_bounds(uv, self.height, self.width)
         if stride > 1 and not self.is_depth_estimated:  # estimated masks flicker, which would look like a start
             is_resting = self._rests_until_next_frame[start]
@@ -211,10 +210,10 @@ class View:
         if self.clip.motion is None:
             return torch.zeros(p_cam.shape[:2], dtype=torch.bool)
 
-        later_from_start = camera.invert(self.world_from_cam[later]) @ self.world_from_cam[start]
-        p_later = camera.transform(later_from_start[:, None], p_cam)
-        pixels, _ = self.around(later, camera.project(p_later, self.intrinsics[later, None]))
-        is_same_surface = (torch.from_numpy(self.depth[0][pixels]) / p_later[..., 2] - 1).abs() < SAME_SURFACE
+        later_from_start = relative_poses(self.world_from_cam, start, later)
+        uv, z = Reprojection.of(p_cam, later_from_start, self.intrinsics[later]).project()
+        pixels, _ = self.around(later, uv)
+        is_same_surface = (torch.from_numpy(self.depth[0][pixels]) / z - 1).abs() < SAME_SURFACE
         return (is_same_surface & torch.from_numpy(self.clip.motion.dynamic[pixels])).any(0)
 
     def depth_at(self, frames: Tensor, uv: Float64[Tensor, "P N 2"]) -> Float64[Tensor, "P N"]:

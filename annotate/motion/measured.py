@@ -8,6 +8,7 @@ from jaxtyping import Bool
 from ...shared import camera
 from ...shared.clip import AnnotatedClip
 from ...shared.geometry import warp
+from ...shared.geometry.views import Reprojection, relative_poses
 from ..cameras.geometry.triangulate import find_outliers
 from ..flow import warping
 from ..flow.pairs import PairFlows
@@ -16,6 +17,7 @@ VANISHED_FRAMES = (1, 2, 4, 8)
 """The distances in frames to the earlier and later frames in which a point is looked for."""
 BEHIND_RATIO = 1.02
 """The ratio of a surface's depth to a point's above which the surface is behind the point."""
+_NEAR = 1e-6
 
 
 def find_moving_pixels(clip: AnnotatedClip, pairs: PairFlows) -> Bool[np.ndarray, "T H W"]:
@@ -43,17 +45,15 @@ def find_vanished_points(clip: AnnotatedClip) -> Bool[np.ndarray, "T H W"]:
 
     gone = np.zeros(clip.shape, bool)
     for t in range(clip.shape[0]):
-        p_cam = camera.unproject(uv, z[t], intrinsics[t])
+        p_cam = camera.unproject(uv, z[t], intrinsics[t]).flatten(0, 1)
         for other in (t + sign * gap for gap in VANISHED_FRAMES for sign in (-1, 1)):
             if not 0 <= other < clip.shape[0]:
                 continue
 
-            p_other = camera.transform(camera.invert(world_from_cam[other]) @ world_from_cam[t], p_cam)
-            visible = p_other[..., 2] > 1e-6
-            in_front = torch.where(visible[..., None], p_other, torch.ones_like(p_other))
-            uv_other = camera.project(in_front, intrinsics[other])
-            visible &= warp.in_bounds(uv_other, *clip.shape[1:])
+            in_other = Reprojection.of(p_cam, relative_poses(world_from_cam, t, other), intrinsics[other])
+            uv_other, z_other = in_other.project(near=_NEAR)
+            visible = (z_other > _NEAR) & warp.in_bounds(uv_other, *clip.shape[1:])
             surface_z = warp.sample(nearest_z[other], uv_other, mode="nearest")[..., 0]
-            gone[t] |= (visible & (surface_z > BEHIND_RATIO * p_other[..., 2])).numpy()
+            gone[t] |= (visible & (surface_z > BEHIND_RATIO * z_other)).view(gone.shape[1:]).numpy()
         gone[t] = cv2.morphologyEx(gone[t].astype(np.uint8), cv2.MORPH_OPEN, kernel) > 0
     return gone & clip.depth.valid

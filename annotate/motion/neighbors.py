@@ -15,6 +15,7 @@ from torch import Tensor
 from ...shared import camera
 from ...shared.clip import Cameras, Flow
 from ...shared.geometry import filters, warp
+from ...shared.geometry.views import Reprojection, relative_poses
 
 NEAR_Z = 0.05
 """The near plane, as a share of a point's depth in its own camera. Nearer points are projected as if they lay on it."""
@@ -27,14 +28,12 @@ Coordinates = Float32[Tensor, "B S G 2 h w"]
 class NeighborFrames:
     """The relative cameras and the flow correspondences from a batch of frames to their earlier and later neighbors.
 
-    The axes are B frames, S = 2 directions in time, and G neighbors in each direction. A static pixel of inverse depth
-    d lies in the direction `far + d * shift` in a neighbor's camera.
+    The axes are B frames, S = 2 directions in time, and G neighbors in each direction.
     """
 
     frames: Int64[np.ndarray, "B S G"]
-    far: Float32[Tensor, "B S G 3 h w"]
-    shift: Float32[Tensor, "B S G 3 1 1"]
-    intrinsics: Float32[Tensor, "B S G 1 1 4"]
+    rays: Reprojection[Tensor]
+    """The rays of all pixels, row by row."""
     homographies: Float32[Tensor, "B S G 2 3 3"]
     """A pair (A, B) for each neighbor: A + d B is the homography of the fronto-parallel plane at inverse depth d."""
     ends: Coordinates
@@ -49,15 +48,15 @@ class NeighborFrames:
 
     def project(self, d: Float32[Tensor, " B #h #w"]) -> Coordinates:
         """Projects static pixels of inverse depth d into each neighbor."""
-        p_cam = torch.addcmul(self.far, self.shift, d[:, None, None, None])
-        return camera.project(p_cam.movedim(-3, -1), self.intrinsics, NEAR_Z).movedim(-1, -3)
+        uv, _ = self.rays.project(d.flatten(1)[:, None, None], NEAR_Z)
+        return uv.mT.unflatten(-1, self.ends.shape[-2:])
 
     def linear(self) -> tuple[Coordinates, Coordinates]:
         """Returns (a, b) of the equations a * d = b, in pixels, for the inverse depth d that explains the flow."""
-        focal, center = self.intrinsics.movedim(-1, -3).split(2, -3)
+        focal, center = self.rays.intrinsics.mT[..., None].split(2, -3)
         offset = self.ends - center
-        shift_xy, shift_z = self.shift.split(2, -3)
-        far_xy, far_z = self.far.split(2, -3)
+        shift_xy, shift_z = self.rays.shift.mT[..., None].split(2, -3)
+        far_xy, far_z = self.rays.rotated.mT.unflatten(-1, self.ends.shape[-2:]).split(2, -3)
         return focal * shift_xy - offset * shift_z, offset * far_z - focal * far_xy
 
     def triangulate(self) -> Maps:
@@ -99,16 +98,13 @@ class FlowTracker:
 
         others = (first[..., None] + signs[..., None] * gaps).clip(0, self._last)
         # The poses are rounded, so that a camera that stands still has no parallax at all.
-        poses = (camera.invert(self._world_from_cam[others]) @ self._world_from_cam[first, None]).round(9)
+        poses = relative_poses(self._world_from_cam, first[..., None], others).round(9)
         homographies = camera.plane_homographies(poses, self._intrinsics[first, None], self._intrinsics[others])
-        other_from_first = self.pixels.new_tensor(poses)
-        rays = camera.rays(self.pixels.flatten(1).T, self.pixels.new_tensor(self._intrinsics[first])).mT
+        rays = camera.rays(self.pixels.flatten(1).T, self.pixels.new_tensor(self._intrinsics[first]))
 
         return NeighborFrames(
             frames=others,
-            far=(other_from_first[..., :3, :3] @ rays[:, None, None]).unflatten(-1, self.pixels.shape[1:]),
-            shift=other_from_first[..., :3, 3, None, None],
-            intrinsics=self.pixels.new_tensor(self._intrinsics[others, None, None]),
+            rays=Reprojection.of(rays[:, None, None], *map(self.pixels.new_tensor, (poses, self._intrinsics[others]))),
             homographies=self.pixels.new_tensor(homographies),
             ends=torch.stack(ends, 2),
         )

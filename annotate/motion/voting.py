@@ -1,5 +1,6 @@
 """Decides whether an instance moves: enough of its pixels must seem to, and at some time it must really travel."""
 
+from dataclasses import replace
 from functools import partial
 from itertools import pairwise
 
@@ -9,6 +10,7 @@ from scipy import ndimage
 
 from ...shared import camera
 from ...shared.clip import KEY_STRIDE, AnnotatedClip, Flow
+from ...shared.geometry.views import Reprojection, relative_poses
 from ..cameras.geometry.triangulate import median_depth
 from ..depth.views import NEAR_Z
 from ..flow import warping
@@ -131,10 +133,11 @@ class InstanceMotionVote:
             for frame in range(t, other, sign):
                 at = warping.move_points(flow, frame, sign, at)
 
-            other_from_t = (camera.invert(poses[other]) @ poses[t]).astype(np.float32)
-            rotated = camera.rays(np.dstack(grid) + camera.CENTER, intrinsics[t]) @ other_from_t[:3, :3].T
-            for p_cam in (rotated, rotated + other_from_t[:3, 3] / scene_depth):
-                residual = camera.project(p_cam, intrinsics[other], NEAR_Z) - camera.CENTER - np.dstack(at)
+            rays = camera.rays(np.dstack(grid) + camera.CENTER, intrinsics[t])
+            seen = Reprojection.of(rays, relative_poses(poses, t, other).astype(np.float32), intrinsics[other])
+            for inverse_depth in (0, 1 / scene_depth):
+                uv, _ = replace(seen, shift=seen.shift * inverse_depth).project(near=NEAR_Z)
+                residual = uv - camera.CENTER - np.dstack(at)
                 speed[t] = np.maximum(speed[t], np.hypot(residual[..., 0], residual[..., 1]) / abs(other - t))
         return speed * (KEY_STRIDE * max(self._pairs.size) / max(size))
 

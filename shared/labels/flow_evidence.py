@@ -13,6 +13,7 @@ from torch import Tensor
 from .. import camera
 from ..clip import Cameras
 from ..geometry import warp
+from ..geometry.views import Reprojection, relative_poses
 
 UNTESTED = 0.5
 """The weight of flow that leaves the image, unless depth and cameras test it."""
@@ -71,6 +72,6 @@ def _weigh_error(tolerances: Float[Tensor, "h w"]) -> Float[Tensor, "h w"]:
 def _reproject(uv: Float[Tensor, "h w 2"], z: Float[Tensor, "h w"], cameras: Cameras, t: int) -> Float[Tensor, "h w 2"]:
     """Returns where these static pixels of the frame `t` appear in the next frame."""
     poses, intrinsics = (torch.tensor(array[t : t + 2]) for array in (cameras.world_from_cam, cameras.intrinsics))
-    next_from_this = (camera.invert(poses[1]) @ poses[0]).float()
-    p_next = camera.transform(next_from_this, camera.unproject(uv, z, intrinsics[0].float()))
-    return camera.project(p_next, intrinsics[1].float())
+    p_cam = camera.unproject(uv, z, intrinsics[0].float()).flatten(0, 1)
+    next_uv, _ = Reprojection.of(p_cam, relative_poses(poses, 0, 1).float(), intrinsics[1].float()).project()
+    return next_uv.reshape(uv.shape)

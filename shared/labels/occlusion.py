@@ -17,6 +17,7 @@ from jaxtyping import Bool, Float32, Int
 
 from .. import camera
 from ..clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Motion
+from ..geometry.views import Reprojection
 from .pixel_filter import STEP_RATIO
 from .weights import find_uncertain_sky
 
@@ -296,14 +297,12 @@ class _StaticScene:
 
     def _project(self, points: Points, frame: int, region: Mask) -> _Hits:
         """Projects world points into a frame, and returns those that land inside the mask `region`."""
-        # Unlike `camera.transform`, this makes each coordinate contiguous, with which NumPy is several times faster.
-        cam_from_world = self._cam_from_world[frame]
-        p_cam = (cam_from_world[:3, :3] @ points.T + cam_from_world[:3, 3:]).T
-        u, v = camera.project(p_cam, self._intrinsics[frame], near=1e-9).T
+        uv, z = Reprojection.of(points, self._cam_from_world[frame], self._intrinsics[frame]).project(near=1e-9)
+        u, v = uv.T
         height, width = region.shape
-        indices = np.flatnonzero((p_cam[:, 2] > 0) & (u >= 0) & (u < width) & (v >= 0) & (v < height))
+        indices = np.flatnonzero((z > 0) & (u >= 0) & (u < width) & (v >= 0) & (v < height))
         indices = indices[region[v[indices].astype(int), u[indices].astype(int)]]
-        return _Hits(indices, v[indices].astype(int), u[indices].astype(int), p_cam[indices, 2])
+        return _Hits(indices, v[indices].astype(int), u[indices].astype(int), z[indices])
 
 
 def _fill_holes(mask: Mask, z: Float32[np.ndarray, "H W"]) -> Mask:

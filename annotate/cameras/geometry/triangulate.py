@@ -13,6 +13,7 @@ from torch import Tensor
 from ....shared import camera
 from ....shared.clip import Cameras
 from ....shared.geometry.solver import cauchy_weight
+from ....shared.geometry.views import Reprojection, relative_poses
 from ....shared.geometry.warp import length
 from ...flow import warping
 from ...flow.pairs import PairFlows, certainty
@@ -45,14 +46,9 @@ class Triangulation:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class _Observations:
-    """The flow matches of one frame's N grid points in J other frames, from which their depth is triangulated.
+    """The flow matches of one frame's N grid points in J other frames, from which their depth is triangulated."""
 
-    In each other camera, a point lies at `rotated + translation * inverse_depth`, up to scale.
-    """
-
-    rotated: Float[Tensor, "J 3 N"]
-    translation: Float[Tensor, "J 3 1"]
-    intrinsics: Float[Tensor, "J 1 4"]
+    rays: Reprojection[Tensor]
     target: Float[Tensor, "J 2 N"]
     confidence: Float[Tensor, "J N"]
     weight: Float[Tensor, "J N"]
@@ -61,16 +57,17 @@ class _Observations:
 
     def solve_linear(self) -> Float[Tensor, " N"]:
         """Solves for the inverse depths by linear least squares, which needs no initial value."""
-        ray = camera.rays(self.target.mT, self.intrinsics).mT[:, :2]
-        factor = self.translation[:, :2] - ray * self.translation[:, 2:]
-        rest = ray * self.rotated[:, 2:] - self.rotated[:, :2]
+        rotated, shift = self.rays.rotated.mT, self.rays.shift.mT
+        ray = camera.rays(self.target.mT, self.rays.intrinsics).mT[:, :2]
+        factor = shift[:, :2] - ray * shift[:, 2:]
+        rest = ray * rotated[:, 2:] - rotated[:, :2]
         return (self.weight * dot(factor, rest)).sum(0) / (self.weight * dot(factor, factor)).sum(0).clamp(min=1e-12)
 
     def linearize(self, d: Float[Tensor, " N"]) -> tuple[Float[Tensor, "J 2 N"], Float[Tensor, "J 2 N"]]:
         """Returns the reprojection residuals at the inverse depths `d`, and the Jacobian of the projection."""
-        p_cam = torch.addcmul(self.rotated, self.translation, d).mT
-        jacobian = camera.projected_motion(p_cam, self.translation.mT, self.intrinsics, NEAR_Z)
-        return self.target - camera.project(p_cam, self.intrinsics, NEAR_Z).mT, jacobian.mT
+        p_cam = self.rays.in_target(d)
+        jacobian = camera.projected_motion(p_cam, self.rays.shift, self.rays.intrinsics, NEAR_Z)
+        return self.target - camera.project(p_cam, self.rays.intrinsics, NEAR_Z).mT, jacobian.mT
 
 
 class _FrameMaps(NamedTuple):
@@ -103,7 +100,7 @@ def triangulate(
     frame_maps = []
     for t in frames:
         observations = _collect_observations(pairs, cameras.world_from_cam, intrinsics, t, points)
-        observations = replace(observations, translation=observations.translation / unit)
+        observations = replace(observations, rays=replace(observations.rays, shift=observations.rays.shift / unit))
         min_views = min(2, len(observations.weight))
         frame_maps.append(_evaluate_depth(observations, _solve_inverse_depth(observations), grid, min_views))
 
@@ -174,11 +171,10 @@ def _collect_observations(
     frames = np.array([(t, j) for j in others], np.int64)
     flow, confidence, _ = pairs.at_points(frames, points)
     factor = certainty(pairs.uncertainty_at(frames, points))
-    other_from_t = points.new_tensor(camera.invert(world_from_cam[others]) @ world_from_cam[t])
+    other_from_t = points.new_tensor(relative_poses(world_from_cam, t, others))
+    rays = camera.rays(points, points.new_tensor(intrinsics[t]))
     return _Observations(
-        rotated=other_from_t[:, :3, :3] @ camera.rays(points, points.new_tensor(intrinsics[t])).T,
-        translation=other_from_t[:, :3, 3:],
-        intrinsics=points.new_tensor(intrinsics[others, None]),
+        rays=Reprojection.of(rays, other_from_t, points.new_tensor(intrinsics[others])),
         target=(points + flow).mT.contiguous(),
         confidence=confidence,
         weight=confidence if factor is None else confidence * factor,

@@ -10,6 +10,7 @@ from jaxtyping import Bool, Float, Float32, Int
 from ....shared import camera
 from ....shared.clip import Cameras
 from ....shared.geometry import warp
+from ....shared.geometry.views import Reprojection, relative_poses
 
 Pixels = tuple[Int[np.ndarray, " N"], Int[np.ndarray, " N"]]
 """The rows and the columns of some pixels, as `np.nonzero` returns them."""
@@ -47,7 +48,7 @@ class FramePair:
 
     @cached_property
     def end_from_start(self) -> Float[np.ndarray, "4 4"]:
-        return camera.invert(self.cameras.world_from_cam[self.end]) @ self.cameras.world_from_cam[self.start]
+        return relative_poses(self.cameras.world_from_cam, self.start, self.end)
 
     def unproject(self, pixels: Pixels) -> Float[np.ndarray, "N 3"]:
         """Returns the points that these pixels of the first frame show."""
@@ -55,8 +56,7 @@ class FramePair:
 
     def project(self, points: Float[np.ndarray, "N 3"]) -> tuple[Float[np.ndarray, "N 2"], Float[np.ndarray, " N"]]:
         """Returns the position and the depth of points in the later frame."""
-        p_end = camera.transform(self.end_from_start, points)
-        return camera.project(p_end, self.cameras.intrinsics[self.end], near=_NEAR), p_end[:, 2]
+        return Reprojection.of(points, self.end_from_start, self.cameras.intrinsics[self.end]).project(near=_NEAR)
 
     def is_inside(self, uv: Float[np.ndarray, "N 2"]) -> Bool[np.ndarray, " N"]:
         height, width = self.z.shape[1:]

@@ -8,6 +8,7 @@ from jaxtyping import Bool, Float32, Int, Int32
 from ... import camera
 from ...clip import AnnotatedClip, depth_maps
 from ...errors import InputError
+from ...geometry.views import Reprojection
 
 Points = Float32[np.ndarray, "N 3"]
 Pixels = Float32[np.ndarray, "N 2"]
@@ -108,8 +109,7 @@ class Surfaces:
 
     def project(self, t: int, p_world: Points) -> tuple[Pixels, Values]:
         """Projects world points into frame `t`, and returns their pixel coordinates and depths."""
-        p_cam = camera.transform(self._cam_from_world[t], p_world)
-        return camera.project(p_cam, self.intrinsics[t], near=_NEAR), p_cam[:, 2]
+        return Reprojection.of(p_world, self._cam_from_world[t], self.intrinsics[t]).project(near=_NEAR)
 
     def unproject(self, t: int, uv: Pixels, z: Values) -> Points:
         return camera.transform(self._world_from_cam[t], camera.unproject(uv, z, self.intrinsics[t]))
