@@ -24,8 +24,8 @@ from .annotator import Annotate, FlowModel
 from .depth import scale_origin
 from .depth.stage import ALIGNMENT
 from .flow import stage as flow_stage
-from .flow.pairs import PairFlows
 from .flow.retrying import RetryingFlow
+from .flow.workspace import Workspace
 from .labels import LABELS, Inputs, Labels, RawSceneFlow, fields_of
 from .networks import two_steps
 from .plan import Plan
@@ -174,7 +174,7 @@ class _ClipLabeling:
         self._clip = clip
         self._clock = clock
         self._dataset_labels = labels.extract_dataset_labels(clip)
-        self._flow = PairFlows(clip.rgb, runner.flow)  # stages need overlapping pairs: each is computed once
+        self._workspace = Workspace(clip.rgb, runner.flow)
         self._read_only_labels: dict[Stage, Labels] = {}
         self._begun: dict[Stage, Callable[[], Labels]] = {}
         self.results: dict[Stage, StageOutput] = {}
@@ -189,12 +189,12 @@ class _ClipLabeling:
         self.results[stage] = result
         self._read_only_labels[stage] = _map_arrays(_read_only, scale_origin.mark_scale_source(result.labels, stage))
         if "flow" in stage.provides:
-            self._flow.remember(result.labels.flow, result.labels.key_flow)
+            self._workspace.pairs.remember(result.labels.flow, result.labels.key_flow)
 
     def begin(self, stage: Stage) -> None:
         """Takes the first step of a stage that needs no labels. `run` takes the second."""
         clip = Inputs.from_labels(self._clip, self._collect_inputs(stage))
-        self._begun[stage] = self._runner.begin(stage, clip, self._flow)
+        self._begun[stage] = self._runner.begin(stage, clip, self._workspace)
         self._clock.lap(f"{stage.name}_request")
 
     def run(self, stage: Stage) -> None:
@@ -202,7 +202,7 @@ class _ClipLabeling:
         inputs = self._collect_inputs(stage)
         heartbeat.report_stage(stage.name)
         clip = Inputs.from_labels(self._clip, inputs)
-        outputs = self._runner.call(stage, clip, self._flow, self._begun.pop(stage, None))
+        outputs = self._runner.call(stage, clip, self._workspace, self._begun.pop(stage, None))
 
         # A stage never replaces a label that the dataset or an earlier stage has provided.
         new_names = set(self._plan.outputs(stage)) - self.present(before=stage)

@@ -98,13 +98,12 @@ def plane_homographies(
     """
     motions = np.stack((target_from_source[..., :3, :3], target_from_source[..., :3, 3:] * (0, 0, 1)), -3)
     return (
-        _intrinsics_matrix(target)[..., None, :, :]
-        @ motions
-        @ np.linalg.inv(_intrinsics_matrix(source))[..., None, :, :]
+        intrinsics_matrix(target)[..., None, :, :] @ motions @ np.linalg.inv(intrinsics_matrix(source))[..., None, :, :]
     )
 
 
-def _intrinsics_matrix(intrinsics: Float[np.ndarray, "*batch 4"]) -> Float[np.ndarray, "*batch 3 3"]:
+def intrinsics_matrix(intrinsics: Float[np.ndarray, "*batch 4"]) -> Float[np.ndarray, "*batch 3 3"]:
+    """Converts (fx, fy, cx, cy) to the matrix K."""
     matrix = np.tile(np.eye(3), (*intrinsics.shape[:-1], 1, 1))
     matrix[..., (0, 1, 0, 1), (0, 1, 2, 2)] = intrinsics
     return matrix

@@ -17,12 +17,14 @@ from ..cameras.geometry.keyframes import with_keyframes
 from ..cameras.geometry.triangulate import Triangulation, triangulate
 from ..cameras.inputs.views import LONG_SIDE_PX
 from ..flow import warping
+from ..flow.workspace import Workspace
 from ..labels import Inputs, Labels
 from . import scores as depth_scores
 from . import sky, uncertainty
 from .scene_layers import assemble
 from .scores import MIN_POINTS
 from .unit import ScaleFit, choose_unit, judge_meters
+from .views import PosedFrames
 
 SPACING_PX = 4
 """The spacing of the grid on which depth is compared with triangulation, at the cameras' working size."""
@@ -45,11 +47,12 @@ def align(clip: Inputs, flow: FlowModel) -> Labels:
     raw = clip.raw_depth
     assert raw is not None
 
-    depth, fit, fit_scores = _choose_depth(clip, raw, flow)
+    workspace = Workspace.of(clip.rgb, flow)
+    depth, fit, fit_scores = _choose_depth(clip, raw, workspace)
     scaled = choose_unit(clip, depth, fit)
     assert scaled.depth is not None
     assert scaled.unit is not None
-    judged = judge_meters(clip, _mask_and_weight(clip, raw, scaled.depth), scaled.unit, fit)
+    judged = judge_meters(clip, _mask_and_weight(clip, raw, scaled.depth, workspace), scaled.unit, fit)
 
     focal_scores = {} if raw.focal_px is None else {"depth_focal_px": raw.focal_px}
     return replace(judged, scores={**focal_scores, **scaled.scores, **fit_scores, **judged.scores})
@@ -65,7 +68,7 @@ def _apply_focal_length(clip: Inputs) -> Inputs:
     return replace(clip, raw_depth=replace(raw, z=raw.z * factors[:, None, None], assumed_focal_px=None))
 
 
-def _choose_depth(clip: Inputs, raw: RawDepth, flow: FlowModel) -> tuple[Depth, ScaleFit, dict[str, float]]:
+def _choose_depth(clip: Inputs, raw: RawDepth, workspace: Workspace) -> tuple[Depth, ScaleFit, dict[str, float]]:
     """Keeps, rescales or corrects the raw depth. Returns it at the cameras' scale if possible, the fit, and scores."""
     cameras = clip.cameras
     assert cameras is not None
@@ -76,13 +79,13 @@ def _choose_depth(clip: Inputs, raw: RawDepth, flow: FlowModel) -> tuple[Depth, 
     is_uncorrected_estimate = not raw.from_network and raw.origin is not Origin.MEASURED
     needs_confidence = _is_judged_as_estimate(clip, raw) if raw.in_unit_of_cameras else is_uncorrected_estimate
     if (raw.in_unit_of_cameras or is_in_meters) and needs_confidence and can_judge:
-        depth, scores = _add_confidence(clip, raw, flow)
+        depth, scores = _add_confidence(clip, raw, workspace)
         return depth, ScaleFit(has_scale_of_cameras=raw.in_unit_of_cameras), scores
     if raw.in_unit_of_cameras or is_in_meters or not can_triangulate:
         depth = _invalidate(raw.plain(), np.full(clip.shape, raw.inverse))
         return depth, ScaleFit(has_scale_of_cameras=raw.in_unit_of_cameras), {}
 
-    pairs = with_keyframes(clip.rgb, flow, LONG_SIDE_PX)
+    pairs = with_keyframes(clip.rgb, workspace, LONG_SIDE_PX)
     triangulation = triangulate(pairs, cameras, clip.shape[1:], SPACING_PX, raw.frames)
     is_imported_with_cameras = cameras.origin is Origin.IMPORTED and raw.source == cameras.source
     if is_imported_with_cameras or (raw.metric and cameras.metric):
@@ -91,11 +94,11 @@ def _choose_depth(clip: Inputs, raw: RawDepth, flow: FlowModel) -> tuple[Depth, 
     if not raw.from_network:
         depth, log_unit, scores = _rescale_to_cameras(clip, raw, triangulation)
         if needs_confidence and can_judge:
-            depth, _, judged_scores = judge(clip, depth, flow)
+            depth, _, judged_scores = judge(clip, depth, workspace)
             scores |= judged_scores
         return depth, ScaleFit(has_scale_of_cameras="depth_scale" in scores, log_unit=log_unit), scores
 
-    depth, log_unit, scores = _correct_network_depth(clip, raw, triangulation)
+    depth, log_unit, scores = _correct_network_depth(clip, raw, triangulation, workspace)
     if flags.WITHOUT_PARALLAX.isdisjoint(cameras.flags):
         scores |= depth_scores.score_depth_order(raw, triangulation, find_reliable_points(clip, triangulation))
     return depth, ScaleFit(has_scale_of_cameras=bool(triangulation.precision.any()), log_unit=log_unit), scores
@@ -109,7 +112,7 @@ def _is_judged_as_estimate(clip: AnnotatedClip, raw: RawDepth) -> bool:
     return origins.raw_depth is Origin.ESTIMATED and raw.scale_source != "measured"
 
 
-def _mask_and_weight(clip: Inputs, raw: RawDepth, depth: Depth) -> Depth:
+def _mask_and_weight(clip: Inputs, raw: RawDepth, depth: Depth, workspace: Workspace) -> Depth:
     """Removes the depth of the sky and of overlays, and lowers the confidence where other labels cast doubt on it."""
     sky_mask = None if clip.motion is None else clip.motion.sky
     if sky_mask is not None and raw.in_unit_of_cameras and _is_judged_as_estimate(clip, raw):
@@ -122,11 +125,11 @@ def _mask_and_weight(clip: Inputs, raw: RawDepth, depth: Depth) -> Depth:
 
     lowered = depth.confidence.copy()
     _down_weight_unknown(lowered, clip.motion)
-    _down_weight_uncertain_sky(lowered, depth.valid, clip)
+    _down_weight_uncertain_sky(lowered, depth.valid, clip, workspace)
     return replace(depth, confidence=lowered)
 
 
-def _add_confidence(clip: AnnotatedClip, raw: RawDepth, flow: FlowModel) -> tuple[Depth, dict[str, float]]:
+def _add_confidence(clip: AnnotatedClip, raw: RawDepth, workspace: Workspace) -> tuple[Depth, dict[str, float]]:
     """Adds a per-pixel confidence to depth that was estimated together with the cameras, for example by ViPE.
 
     Returns the depth and its scores. The depth keeps its values, except that the sky becomes invalid.
@@ -134,19 +137,20 @@ def _add_confidence(clip: AnnotatedClip, raw: RawDepth, flow: FlowModel) -> tupl
     assert clip.cameras is not None
     assert clip.motion is not None
     depth = raw.plain() if clip.motion.sky is None else _invalidate(raw.plain(), clip.motion.sky)
-    depth, triangulation, scores = judge(clip, depth, flow)
+    depth, triangulation, scores = judge(clip, depth, workspace)
     scores["depth_gap_frames"] = 1.0
     if flags.WITHOUT_PARALLAX.isdisjoint(clip.cameras.flags):
         scores |= depth_scores.score_depth_order(raw, triangulation, find_reliable_points(clip, triangulation))
     return depth, scores
 
 
-def judge(clip: AnnotatedClip, depth: Depth, flow: FlowModel) -> tuple[Depth, Triangulation, dict[str, float]]:
+def judge(clip: AnnotatedClip, depth: Depth, workspace: Workspace) -> tuple[Depth, Triangulation, dict[str, float]]:
     """Tests depth in the unit of the cameras. Returns it with a new confidence, the triangulation, and scores."""
     assert clip.cameras is not None
-    pairs = with_keyframes(clip.rgb, flow, LONG_SIDE_PX)
+    pairs = with_keyframes(clip.rgb, workspace, LONG_SIDE_PX)
     triangulation = triangulate(pairs, clip.cameras, clip.shape[1:], _JUDGING_SPACING_PX)
-    sigma, scores = uncertainty.estimate_sigma(clip, depth, triangulation, _find_static_points(clip, triangulation))
+    views = PosedFrames.of(workspace.frames, clip.cameras)
+    sigma, scores = uncertainty.estimate_sigma(views, depth, triangulation, _find_static_points(clip, triangulation))
     return replace(depth, confidence=confidence(sigma, depth.valid)), triangulation, scores
 
 
@@ -176,7 +180,10 @@ def _down_weight_unknown(depth_confidence: Float32[np.ndarray, "T H W"], motion:
 
 
 def _down_weight_uncertain_sky(
-    depth_confidence: Float32[np.ndarray, "T H W"], has_depth: Bool[np.ndarray, "T H W"], clip: Inputs
+    depth_confidence: Float32[np.ndarray, "T H W"],
+    has_depth: Bool[np.ndarray, "T H W"],
+    clip: Inputs,
+    workspace: Workspace,
 ) -> None:
     """Gives the regions that may be sky, in place, the confidence by which training recognizes them."""
     assert clip.motion is not None
@@ -185,7 +192,7 @@ def _down_weight_uncertain_sky(
     # If the motion masks come from a model that marked no sky, nothing has looked for it yet.
     is_marked = clip.raw_depth.marks_sky or (clip.motion.sky is not None and clip.motion.sky.any())
     is_unsearched = clip.uncertain_sky is None and not is_marked
-    for mask in sky.find_sky(clip) if is_unsearched else (clip.uncertain_sky,):
+    for mask in sky.find_sky(clip, workspace) if is_unsearched else (clip.uncertain_sky,):
         if mask is not None and mask.any():
             depth_confidence[mask & has_depth & ~clip.motion.dynamic] = UNCERTAIN_SKY_CONFIDENCE
 
@@ -276,7 +283,7 @@ def _rescale_to_cameras(
 
 
 def _correct_network_depth(
-    clip: AnnotatedClip, raw: RawDepth, triangulation: Triangulation
+    clip: AnnotatedClip, raw: RawDepth, triangulation: Triangulation, workspace: Workspace
 ) -> tuple[Depth, float, dict[str, float]]:
     """Corrects a network's depth by triangulation, and propagates it to the frames that the network skipped.
 
@@ -290,7 +297,7 @@ def _correct_network_depth(
     if not network_z.any():
         return _invalidate(raw.plain(), raw.valid), 0.0, {}
 
-    layered = assemble.assemble_depth(clip, network_z, triangulation)
+    layered = assemble.assemble_depth(clip, network_z, triangulation, workspace)
     valid = layered.z > 0
 
     fields = {"metric": raw.metric, "source": raw.source, "confidence": confidence(layered.sigma, valid)}

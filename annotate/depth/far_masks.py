@@ -46,10 +46,16 @@ def propagate_masks(
     return carried
 
 
-def project_at_infinity(views: PosedFrames, t: int, other: int) -> tuple[warping.Coordinates, Bool[np.ndarray, "h w"]]:
-    """Projects frame t's pixels into frame `other` at infinite depth. Returns the coordinates and an in-bounds mask."""
-    at, log_z = views.project(np.full(views.size, np.inf, np.float32), t, other)
-    return at, ~np.isnan(log_z)
+def project_at_infinity(
+    views: PosedFrames, t: int, other: int
+) -> tuple[warping.Coordinates, Bool[np.ndarray, "h w"], Map]:
+    """Projects frame t's pixels into frame `other` at infinite depth, on the CPU.
+
+    Returns their coordinates, a mask of those that are in view, and their photometric error.
+    """
+    uv, log_z = views.project(views.upload(np.full(views.size, np.inf)), t, other)
+    u, v = uv.numpy()
+    return (u, v), ~np.isnan(log_z.numpy()), views.compare_colors(t, other, uv).numpy()
 
 
 def _vote_on_sky(views: PosedFrames, t: int, keyframes: list[int], masks: Bool[np.ndarray, "K h w"]) -> tuple[Map, Map]:
@@ -60,8 +66,8 @@ def _vote_on_sky(views: PosedFrames, t: int, keyframes: list[int], masks: Bool[n
     votes = np.zeros(views.size, np.float32)
     total_weight = np.zeros(views.size, np.float32)
     for key, mask in zip(keyframes, masks):
-        at, is_inside = project_at_infinity(views, t, key)
-        weight = is_inside * cauchy_weight(views.compare_colors(t, key, at) ** 2, COLOR_NOISE)
+        at, is_inside, color_error = project_at_infinity(views, t, key)
+        weight = is_inside * cauchy_weight(color_error**2, COLOR_NOISE)
         votes += weight * warping.nearest_values(mask.view(np.uint8), at)
         total_weight += weight
     return votes, total_weight

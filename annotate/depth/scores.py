@@ -9,10 +9,11 @@ import numpy as np
 from jaxtyping import Bool, Float32, Int64
 
 from ...shared.clip import RawDepth
+from ...shared.geometry import filters
 from ..cameras.geometry.triangulate import Triangulation
 from ..flow import warping
 from .scene_layers import static
-from .views import Map, PosedFrames
+from .views import PosedFrames
 
 MIN_POINTS = 100
 """The fewest points from which a scale is fitted, or a score is measured."""
@@ -55,31 +56,29 @@ def score_multiview_consistency(
     window pane. Those regions are discounted in the mean, and the maps serve to lower their confidence.
     """
     references = static.choose_reference_frames(len(frames), HELD_OUT_FRAMES)
+    spans = list(pairwise(references))
+    pairs = [(end, k) for span in spans for end in span for k in range(span[0], span[1] + 1) if k != end]
+    maps = views.upload(log_z)
     errors = []
     contradictions = np.zeros_like(log_z)
-    for first, last in pairwise(references):
-        pairs = [(end, k) for end in (first, last) for k in range(first, last + 1) if k != end]
-        for source, k in pairs:
-            difference = views.warp(log_z[source], frames[source], frames[k]) - log_z[k]
-            contradiction = _find_contradiction(difference)
-            contradictions[k] = np.maximum(contradictions[k], contradiction)
-            if (source, k) != (first, last):
-                continue
+    for batch in filters.batches(len(pairs), math.prod(views.size), maps.device):
+        sources, targets = np.array(pairs[batch]).T
+        differences = views.warp(filters.take(maps, sources), np.array(frames)[sources], np.array(frames)[targets])
+        differences -= filters.take(maps, targets)
 
+        # A contradiction is large over a region, and not just at an edge.
+        sizes = filters.median(differences.nan_to_num(0), 5).abs_()
+        for pair, difference, size in zip(pairs[batch], filters.download(differences), filters.download(sizes)):
+            contradiction = size * (size > CONTRADICTION)
+            contradictions[pair[1]] = np.maximum(contradictions[pair[1]], contradiction)
             is_valid = np.isfinite(difference)
-            if is_valid.sum() >= MIN_POINTS:
+            if pair in spans and is_valid.sum() >= MIN_POINTS:
                 errors.append(
                     _mean_error(np.abs(difference[is_valid]).clip(max=MAX_ERROR), contradiction[is_valid] == 0)
                 )
 
     scores = {"depth_held_out": float(np.mean(errors))} if errors else {}
     return scores, contradictions
-
-
-def _find_contradiction(difference: Map) -> Map:
-    """Returns the absolute log depth difference where it is large over a region, not just at an edge; 0 elsewhere."""
-    size = np.abs(cv2.medianBlur(np.nan_to_num(difference).astype(np.float32), 5))
-    return size * (size > CONTRADICTION)
 
 
 def _mean_error(errors: Float32[np.ndarray, " N"], is_counted: Bool[np.ndarray, " N"]) -> float:

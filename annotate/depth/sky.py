@@ -12,11 +12,13 @@ from typing import NamedTuple
 import numpy as np
 from jaxtyping import Bool
 
-from ...shared.clip import KEY_STRIDE, AnnotatedClip, Flow, RawDepth
+from ...shared.clip import KEY_STRIDE, AnnotatedClip, RawDepth
 from ...shared.geometry.flow import read
 from ...shared.origin import Origin
 from ..cameras.flags import UNRELIABLE, WITHOUT_PARALLAX
 from ..flow import warping
+from ..flow.grid import FlowGrid
+from ..flow.workspace import Workspace
 from ..instances.segmenter import Segment
 from . import far_masks, sky_regions
 from .areas import Mask, find_plain
@@ -54,7 +56,7 @@ class _Region:
     verdict: Verdict
 
 
-def find_sky(clip: AnnotatedClip, segment: Segment | None = None, every: int = 1) -> Sky:
+def find_sky(clip: AnnotatedClip, workspace: Workspace, segment: Segment | None = None, every: int = 1) -> Sky:
     """Finds the sky in each frame.
 
     The mask comes with the instances, or else from a depth network that marks the sky, or else from the outlines of
@@ -62,6 +64,7 @@ def find_sky(clip: AnnotatedClip, segment: Segment | None = None, every: int = 1
 
     Args:
         clip: The frames and their labels.
+        workspace: The clip's frames and flow at other sizes.
         segment: SAM. Without it, only the plain parts of the sky are found.
         every: The stride of the object tracker's keyframes, whose embeddings SAM reuses.
     """
@@ -76,7 +79,7 @@ def find_sky(clip: AnnotatedClip, segment: Segment | None = None, every: int = 1
     if raw.sky is not None:
         return Sky(raw.sky & may_be_sky)
 
-    flow = warping.reduced(clip.flow)
+    flow = workspace.follow(clip.flow).reduced()
     if raw.marks_sky:
         return Sky(_propagate_network_sky(clip, raw, flow) & may_be_sky)
     if raw.in_unit_of_cameras and raw.scale_source == "measured":  # a sensor gets no depth from the sky
@@ -89,11 +92,11 @@ def find_sky(clip: AnnotatedClip, segment: Segment | None = None, every: int = 1
     return Sky(mask, uncertain)
 
 
-def _reduce_views(clip: AnnotatedClip, flow: Flow) -> PosedFrames:
-    return PosedFrames.from_clip(clip).resize((flow.forward.shape[1], flow.forward.shape[2]))
+def _reduce_views(clip: AnnotatedClip, flow: FlowGrid) -> PosedFrames:
+    return PosedFrames.of(flow.frames.on_cpu(), clip.cameras).resize(flow.size)
 
 
-def _propagate_network_sky(clip: AnnotatedClip, raw: RawDepth, flow: Flow) -> Masks:
+def _propagate_network_sky(clip: AnnotatedClip, raw: RawDepth, flow: FlowGrid) -> Masks:
     """Returns a sky mask for every frame, from a depth network that marks the sky as invalid pixels.
 
     If the network ran on only some frames, their masks are propagated to the others.
@@ -113,7 +116,7 @@ def _propagate_network_sky(clip: AnnotatedClip, raw: RawDepth, flow: Flow) -> Ma
 
 
 def _segment_sky(
-    clip: AnnotatedClip, raw: RawDepth, flow: Flow, segment: Segment | None, every: int
+    clip: AnnotatedClip, raw: RawDepth, flow: FlowGrid, segment: Segment | None, every: int
 ) -> tuple[Masks, Masks]:
     """Returns the masks of what is certainly sky, and of what is possibly sky."""
     assert clip.cameras is not None
@@ -149,7 +152,7 @@ def _segment_sky(
 
 
 def _prepare_frames(
-    clip: AnnotatedClip, raw: RawDepth, views: PosedFrames, flow: Flow, allowed: list[int]
+    clip: AnnotatedClip, raw: RawDepth, views: PosedFrames, flow: FlowGrid, allowed: list[int]
 ) -> dict[int, Frame]:
     """Chooses a few of the `allowed` frames, near those that have depth, and returns them by their numbers."""
     with_depth = np.flatnonzero(raw.valid.any((1, 2)))
@@ -159,7 +162,7 @@ def _prepare_frames(
         t = allowed[np.abs(np.subtract(allowed, source)).argmin()]
         (z,) = warping.resized_mask((raw.z[source] * raw.valid[source])[None], views.size)
         if t != source:
-            z = warping.nearest_values(z, warping.trace(flow, source, t))
+            z = warping.nearest_values(z, flow.trace(source, t))
         if z.any():
             depths[t] = z
 
@@ -189,14 +192,14 @@ def _measure_foreground(z: np.ndarray) -> float:
     return float(np.median(values[len(values) // 2 :]))
 
 
-def _has_parallax(region: Mask, views: PosedFrames, flow: Flow, t: int) -> bool:
+def _has_parallax(region: Mask, views: PosedFrames, flow: FlowGrid, t: int) -> bool:
     """Returns whether optical flow explains a region of frame t in a nearby frame better than pure rotation does.
 
     The photometric error decides. Flow alone would not tell, because a plain sky takes on the flow of the foreground.
     """
     for other in {max(t - KEY_STRIDE, 0), min(t + KEY_STRIDE, len(views.rgb) - 1)} - {t}:
-        by_flow = warping.trace(flow, other, t)
-        by_rotation, is_inside = far_masks.project_at_infinity(views, t, other)
+        by_flow = flow.trace(other, t)
+        by_rotation, is_inside, _ = far_masks.project_at_infinity(views, t, other)
         is_plain = find_plain(views.rgb[other]).view(np.uint8)
         stays_plain = warping.nearest_values(is_plain, by_flow) & warping.nearest_values(is_plain, by_rotation)
         gray, other_gray = (views.rgb[frame].mean(-1, dtype=np.float32) for frame in (t, other))
@@ -220,8 +223,8 @@ def _share_verdicts(regions: dict[int, list[_Region]], views: PosedFrames) -> No
     So the sky stays sky when the camera turns, and only a corner of it is left.
     """
     for source, t in (*pairwise(regions), *pairwise(reversed(regions))):
-        at, is_inside = far_masks.project_at_infinity(views, t, source)
-        looks_same = is_inside & (views.compare_colors(t, source, at) < 2 * COLOR_NOISE)
+        at, is_inside, color_error = far_masks.project_at_infinity(views, t, source)
+        looks_same = is_inside & (color_error < 2 * COLOR_NOISE)
         for verdict in (Verdict.UNCERTAIN, Verdict.SKY):
             agrees = warping.nearest_values(_unite(regions[source], verdict, views).view(np.uint8), at)
             for region in regions[t]:

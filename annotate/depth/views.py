@@ -1,108 +1,119 @@
 """Moves the depth of a static scene from one camera of a clip to another.
 
-Depth is ln z, NaN where it is not known. Coordinates are array indices, as in `annotate.flow.warping`.
+Depth is ln z, NaN where it is not known. Coordinates are array indices, as in `shared.geometry.filters`.
 """
 
-from dataclasses import dataclass, field
+import math
+from dataclasses import dataclass, replace
 from functools import cached_property
 
 import cv2
 import numpy as np
+import torch
 from jaxtyping import Float32, Float64, UInt8
+from torch import Tensor
 
 from ...shared import camera
-from ...shared.clip import AnnotatedClip
-from ...shared.geometry.flow import read
-from ..cameras.inputs.rough_depth import to_log
-from ..flow import warping
+from ...shared.clip import Cameras
+from ...shared.geometry import filters
+from ...shared.geometry.views import Reprojection, relative_poses
+from ..flow import photometric
+from ..flow.frames import ClipFrames
+from ..flow.photometric import Indices
 
 NEAR_Z = 0.05
 """The near plane, as a share of a point's depth in its own camera. Nearer points count as not visible."""
 CRACK_RATIO = 1.05
 """The depth ratio of a pixel to its neighbors on both sides above which it lies in a crack between warped pixels."""
-_CACHED_FRAMES = 64
-"""The number of frames whose homographies are kept. Those of all would grow with the square of a long clip."""
 
 Map = Float32[np.ndarray, "h w"]
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class PosedFrames:
-    """The frames of a clip with their cameras, at one resolution. It projects pixels and warps depth between frames."""
+    """The frames of a clip with their cameras, at one size. It projects pixels and warps depth between frames.
 
-    rgb: UInt8[np.ndarray, "T h w 3"]
+    It takes batches of depth maps, on the device of the frames.
+    """
+
+    frames: ClipFrames
+    size: tuple[int, int]
     world_from_cam: Float64[np.ndarray, "T 4 4"]
     intrinsics: Float64[np.ndarray, "T 4"]
-    _known_homographies: dict[int, np.ndarray] = field(default_factory=dict, init=False)
 
     @classmethod
-    def from_clip(cls, clip: AnnotatedClip) -> "PosedFrames":
-        assert clip.cameras is not None
-        return cls(rgb=clip.rgb, world_from_cam=clip.cameras.world_from_cam, intrinsics=clip.cameras.intrinsics)
-
-    @property
-    def size(self) -> tuple[int, int]:
-        return self.rgb.shape[1], self.rgb.shape[2]
-
-    @cached_property
-    def _pixels(self) -> Float32[np.ndarray, "3 N"]:
-        u, v = warping.pixel_grid(self.size)
-        return np.stack((u, v, np.ones_like(u))).reshape(3, -1)
-
-    def _homographies(self, t: int, other: int) -> Float32[np.ndarray, "2 3 3"]:
-        """Returns (A, B), such that A + d B maps the pixels of frame t at inverse depth d into frame `other`."""
-        if t not in self._known_homographies:  # those of all other frames cost little more than one
-            if len(self._known_homographies) == _CACHED_FRAMES:
-                self._known_homographies.clear()
-            intrinsics = self.intrinsics - (0, 0, camera.CENTER, camera.CENTER)
-            others_from_t = camera.invert(self.world_from_cam) @ self.world_from_cam[t]
-            homographies = camera.plane_homographies(others_from_t, intrinsics[t], intrinsics)
-            self._known_homographies[t] = homographies.astype(np.float32)
-        return self._known_homographies[t][other]
-
-    def resize(self, size: tuple[int, int]) -> "PosedFrames":
-        intrinsics = camera.resized(self.intrinsics, self.size, size)
-        return PosedFrames(
-            rgb=warping.resized_frames(self.rgb, size), world_from_cam=self.world_from_cam, intrinsics=intrinsics
+    def of(cls, frames: ClipFrames, cameras: Cameras | None) -> "PosedFrames":
+        """Returns the frames at their full size. The cameras must exist."""
+        assert cameras is not None
+        return cls(
+            frames=frames, size=frames.size, world_from_cam=cameras.world_from_cam, intrinsics=cameras.intrinsics
         )
 
-    def project(self, log_z: Map, t: int, other: int) -> tuple[warping.Coordinates, Map]:
-        """Projects the pixels of frame t, whose log depth is `log_z`, into frame `other`.
+    def resize(self, size: tuple[int, int]) -> "PosedFrames":
+        return replace(self, size=size, intrinsics=camera.resized(self.intrinsics, self.size, size))
 
-        Returns their coordinates and their log depth in that camera. Points out of view get (0, 0) and NaN.
+    @property
+    def rgb(self) -> UInt8[np.ndarray, "T h w 3"]:
+        return self.frames.at(self.size)
+
+    def upload(self, array: np.ndarray) -> Tensor:
+        return filters.upload(np.asarray(array, np.float32), self.frames.device)
+
+    def project(
+        self, log_z: Float32[Tensor, "*#batch h w"], frames: Indices, others: Indices
+    ) -> tuple[Float32[Tensor, "... 2 h w"], Float32[Tensor, "... h w"]]:
+        """Projects the pixels of `frames`, whose log depth is `log_z`, into the frames `others`.
+
+        Returns their coordinates and their log depth in those cameras. Points out of view get (0, 0) and NaN.
         """
-        far, by_depth = self._homographies(t, other)
-        projected = far @ self._pixels
-        projected += by_depth[:, 2:] * np.exp(-log_z).ravel()
-        u, v, z_ratio = projected.reshape(3, *self.size)
-        z_ratio[~(z_ratio > NEAR_Z)] = np.nan
-        u /= z_ratio
-        v /= z_ratio
-        outside = ~((u > -0.5) & (u < self.size[1] - 0.5) & (v > -0.5) & (v < self.size[0] - 0.5))
-        u[outside] = v[outside] = 0
-        z_ratio[outside] = np.nan
-        return (u, v), log_z + np.log(z_ratio)
+        height, width = self.size
+        intrinsics = self.intrinsics - (0, 0, camera.CENTER, camera.CENTER)
+        others_from_pixels = relative_poses(self.world_from_cam, frames, others)
+        others_from_pixels[..., :3, :3] @= np.linalg.inv(camera.intrinsics_matrix(intrinsics[frames]))
+        pixels = Reprojection.of(self._pixels, self.upload(others_from_pixels), self.upload(intrinsics[others]))
+        uv, z_ratio = pixels.project(log_z.flatten(-2).neg().exp_())
 
-    def warp(self, log_z: Map, t: int, other: int) -> Map:
-        """Forward-warps the log depth map of frame t into the camera of frame `other`, with a z-buffer."""
-        (u, v), projected_log_z = self.project(log_z, t, other)
-        inverse = np.zeros(self.size, np.float32)
-        index = np.rint(v).astype(np.intp) * self.size[1] + np.rint(u).astype(np.intp)
-        np.maximum.at(inverse.ravel(), index.ravel(), np.fmax(np.exp(-projected_log_z), 0).ravel())
+        # NaN marks what is out of view, because on a CPU masks would take several times as long.
+        u, v = uv.unbind(-1)
+        margin = (width / 2 - (u - (width - 1) / 2).abs_()).minimum(height / 2 - (v - (height - 1) / 2).abs_())
+        nan_if_unseen = _zero_if_positive(margin.minimum(z_ratio - NEAR_Z))
+        uv = (uv.mT + nan_if_unseen[..., None, :]).nan_to_num_(0).unflatten(-1, self.size)
+        return uv, z_ratio.clamp(min=NEAR_Z).log_().add_(nan_if_unseen).unflatten(-1, self.size).add_(log_z)
+
+    def warp(self, log_z: Float32[Tensor, "B h w"], frames: Indices, others: Indices) -> Float32[Tensor, "B h w"]:
+        """Forward-warps the log depth maps of `frames` into the cameras of the frames `others`, with a z-buffer."""
+        uv, projected_log_z = self.project(log_z, frames, others)
+        u, v = uv.round_().flatten(-2).unbind(1)
+        inverse = log_z.new_zeros(len(log_z), math.prod(self.size))
+        nearness = projected_log_z.flatten(1).neg_().exp_().nan_to_num_(0)
+        inverse = inverse.scatter_reduce_(1, u.add(v, alpha=self.size[1]).long(), nearness, "amax").view(log_z.shape)
 
         # Close the cracks between the splatted pixels.
-        closed = cv2.morphologyEx(inverse, cv2.MORPH_CLOSE, np.ones((3, 3), np.uint8))
-        warped = -to_log(np.where(closed > CRACK_RATIO * inverse, closed, inverse))
+        closed = filters.close(inverse)
+        inverse = closed.where(closed > CRACK_RATIO * inverse, inverse)
+        warped = _zero_if_positive(inverse) - inverse.clamp(min=1e-30).log_()
 
-        at, back = self.project(warped, other, t)
         # Each point went to the nearest pixel, which leaves steps on slanted surfaces.
-        rounding = read(log_z, *at) - back
-        return warped + np.where(np.abs(rounding) < np.log(CRACK_RATIO), rounding, 0)
+        at, back = self.project(warped, others, frames)
+        rounding = filters.sample(log_z[..., None], np.arange(len(log_z)), at)[..., 0].sub_(back)
+        return warped.add_(rounding.where(rounding.abs() < math.log(CRACK_RATIO), 0))
 
-    def compare_colors(self, t: int, other: int, at: warping.Coordinates) -> Map:
-        """Returns the photometric error, in gray levels, between frame t and frame `other` sampled at `at`."""
-        difference = cv2.absdiff(self.rgb[t], read(self.rgb[other], *at))
-        return cv2.cvtColor(difference, cv2.COLOR_RGB2GRAY).astype(np.float32)
+    def compare_colors(
+        self, frames: Indices, others: Indices, uv: Float32[Tensor, "*batch 2 h w"]
+    ) -> Float32[Tensor, "*batch h w"]:
+        """Returns the photometric error, in gray levels, between `frames` and the frames `others` sampled at `uv`."""
+        return photometric.color_error(self.frames.on_device(self.size), frames, others, uv)
+
+    @cached_property
+    def _pixels(self) -> Float32[Tensor, "N 3"]:
+        """The homogeneous coordinates of all pixels."""
+        grid = filters.pixel_grid(*self.size, self.frames.device).flatten(0, 1).T
+        return torch.cat((grid, torch.ones_like(grid[:1]))).T
+
+
+def _zero_if_positive(values: Tensor) -> Tensor:
+    """Returns 0 for positive values, and NaN for all others."""
+    return 0 / values.clamp(min=0)
 
 
 def resize_depth(log_z: Map, size: tuple[int, int]) -> Float32[np.ndarray, "H W"]:

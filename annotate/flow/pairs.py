@@ -1,22 +1,25 @@
 """Caches the optical flow between any two frames of a clip, because several stages need the same pairs."""
 
 import copy
-from collections.abc import Iterable
-from functools import cached_property
+import math
+from collections.abc import Callable, Iterable
+from functools import cached_property, partial
 from typing import NamedTuple
 
 import cv2
 import numpy as np
 import torch
-from jaxtyping import Float, Float32, Int64, UInt8
+from jaxtyping import Float, Float32, Int64
 from torch import Tensor
 
 from ...shared.clip import KEY_STRIDE, Flow
-from ...shared.geometry.flow import Field, chain, read, read_along, resized_field
+from ...shared.geometry import filters
+from ...shared.geometry.flow import Field, read
 from ...shared.geometry.warp import length
 from ..annotator import FlowModel, PairFlow
-from . import photometric, warping
+from . import photometric
 from .dis import Dis, DisFlow
+from .frames import ClipFrames
 from .photometric import Map
 from .refine import refine_adjacent, refine_chained
 from .retrying import RetryingFlow
@@ -38,20 +41,21 @@ class _TrackedPoints(NamedTuple):
 
 
 class PairFlows:
-    """Computes and caches the optical flow between any two frames of one clip. It can stand in for a `FlowModel`.
+    """Computes and caches the optical flow between any two frames of one clip, at one size.
 
     The wrapped model runs only on adjacent frames. Flow between distant frames is composed of shorter steps and then
     refined, because a long step could match the wrong tile of a repeated texture.
     """
 
-    def __init__(self, rgb: UInt8[np.ndarray, "T H W 3"], flow: FlowModel, larger: "PairFlows | None" = None) -> None:
-        """Creates an empty optical flow cache for the frames `rgb`.
-
-        `larger` is the cache of the same clip at full resolution, whose flow is downsampled where possible.
-        """
-        self.rgb = rgb
-        self.flow = flow
-        self.source = flow.source
+    def __init__(
+        self, frames: ClipFrames, size: tuple[int, int], model: FlowModel, larger: "PairFlows | None" = None
+    ) -> None:
+        """`larger` is the cache of the same clip at full resolution, whose flow is downsampled where possible."""
+        self._frames = frames
+        self.size = size
+        self.rgb = rgb = frames.at(size)
+        self.model = model
+        self.source = model.source
         self._larger = larger
         self.keyframes: list[int] = []
         self.keyframe_edges = np.zeros((0, 2), np.int64)
@@ -65,17 +69,11 @@ class PairFlows:
             (t, t + step) for t in range(0, len(rgb), KEY_STRIDE) for step in (-KEY_STRIDE, KEY_STRIDE)
         )
 
-        model = flow.model if isinstance(flow, RetryingFlow) else flow
-        self._search = model if isinstance(model, DisFlow) else DisFlow(Dis())
+        loaded = model.model if isinstance(model, RetryingFlow) else model
+        self._search = loaded if isinstance(loaded, DisFlow) else DisFlow(Dis())
         self._fields: dict[Pair, Field] = {}
         self._uncertainty: dict[Pair, Map] = {}
         self._agreement: dict[Pair, Map] = {}
-        self._smaller: dict[tuple[int, int], PairFlows] = {}
-
-    @classmethod
-    def of(cls, rgb: UInt8[np.ndarray, "T H W 3"], flow: FlowModel) -> "PairFlows":
-        """Wraps `flow` in a cache for this clip, unless it already is one."""
-        return flow if isinstance(flow, PairFlows) and flow.rgb is rgb else cls(rgb, flow)
 
     def remember(self, *labels: Flow | None) -> None:
         """Adds the flow of these labels to the cache."""
@@ -100,14 +98,8 @@ class PairFlows:
         matched._agreement = {pair: value for pair, value in self._agreement.items() if pair not in both_ways}
         return matched
 
-    @property
-    def size(self) -> tuple[int, int]:
-        return self.rgb.shape[1], self.rgb.shape[2]
-
-    def __call__(self, rgb: UInt8[np.ndarray, "T H W 3"], pairs: Int64[np.ndarray, "N 2"]) -> PairFlow:
-        """Returns the flow of these pairs, cached where possible. Raises ValueError for frames of another clip."""
-        if rgb is not self.rgb:
-            raise ValueError("flow was asked for frames of another clip than the one it has cached")
+    def with_uncertainty(self, pairs: Int64[np.ndarray, "N 2"]) -> PairFlow:
+        """Returns the flow of these pairs as a flow model does."""
         requested_pairs = [(int(i), int(j)) for i, j in pairs]
         if self._is_for_model_alone(requested_pairs):
             return self._ask_model(requested_pairs)
@@ -120,12 +112,14 @@ class PairFlows:
         """Returns the flow field of each pair of two different frames, in pixels of `rgb`."""
         if not len(pairs):
             return np.zeros((0, *self.size, 2), np.float32)
-        return np.stack([self._field((int(i), int(j))) for i, j in pairs])
+        requested_pairs = [(int(i), int(j)) for i, j in pairs]
+        self._compute(requested_pairs)
+        return np.stack([self._fields[pair] for pair in requested_pairs])
 
     def with_stride(self, stride: int) -> Flow:
         """Returns the forward and backward optical flow between the frames 0, `stride`, 2 * `stride`, and so on."""
         pairs = [(t, t + stride) for t in range(0, len(self.rgb) - stride, stride)]
-        both_ways = [*pairs, *(pair[::-1] for pair in pairs)]
+        both_ways = _both_ways(pairs)
         if self._is_for_model_alone(both_ways):
             prediction = self._ask_model(both_ways)
             forward, backward = np.split(prediction.flow, 2)
@@ -154,70 +148,88 @@ class PairFlows:
     def _compute_into_stacks(self, pairs: list[Pair]) -> Float32[np.ndarray, "2 N H W 2"]:
         """Returns the pairs' forward and backward flow. The cache keeps views of it, so no field is held twice."""
         stacks = np.empty((2, len(pairs), *self.size, 2), np.float32)
+        self._compute(_both_ways(pairs))
         for k, (first, last) in enumerate(pairs):
             for pair, field in zip(((first, last), (last, first)), stacks[:, k]):
-                field[...] = self._field(pair)
+                field[...] = self._fields[pair]
                 self._fields[pair] = field
         return stacks
 
-    def _field(self, pair: Pair) -> Field:
-        if pair not in self._fields:
-            self._compute(min(pair), max(pair))
-        return self._fields[pair]
-
-    def _compute(self, first: int, last: int) -> None:
-        """Computes the forward and backward optical flow between two frames, and caches both.
+    def _compute(self, pairs: Iterable[Pair]) -> None:
+        """Computes and caches the forward and backward flow of those pairs that are missing.
 
         Flow is downsampled from the full-resolution clip where possible. Otherwise, adjacent frames get it from the
         flow model, and distant frames by composing the flow of the frames in between.
         """
-        both_ways = (first, last), (last, first)
-        if self._larger is not None and last in self._larger._direct[first]:
-            self._fields.update((pair, self._downsample(self._larger, pair)) for pair in both_ways)
+        missing = sorted({(min(pair), max(pair)) for pair in pairs if pair not in self._fields})
+        if not missing:
+            return
+
+        if (larger := self._larger) is not None:
+            direct = [(first, last) for first, last in missing if last in larger._direct[first]]
+            larger._compute(_both_ways(direct))
             # The same search would find nothing new in its own flow, nor in chained flow, which is refined already.
-            if last - first == 1 and self.source != DisFlow.source:
-                self._refine(first, last)
-        elif last - first > 1:
-            self._fields.update({pair: self._chain_fields(pair) for pair in both_ways})
-            self._refine(first, last)
-        else:
+            adjacent = [(first, last) for first, last in direct if last - first == 1 and self.source != DisFlow.source]
+            self._fill(adjacent, partial(self._downsample, larger), refine_adjacent)
+            self._fill(direct, partial(self._downsample, larger))
+        elif any(last - first == 1 for first, last in missing):
             adjacent = (pair for t in range(len(self.rgb) - 1) for pair in ((t, t + 1), (t + 1, t)))
             self._ask_model([pair for pair in adjacent if pair not in self._fields])
 
-    def _downsample(self, larger: "PairFlows", pair: Pair) -> Field:
-        """Returns a pair's flow from `larger` at this size, and caches the uncertainty of a forward pair."""
-        field = resized_field(larger._field(pair), self.size)
-        if pair[0] < pair[1] and pair in larger._uncertainty:
-            self._uncertainty[pair] = np.asarray(cv2.resize(larger._uncertainty[pair], self.size[::-1]), np.float32)
-        return field
+        distant = [pair for pair in missing if pair not in self._fields]
+        self._compute(step for pair in _both_ways(distant) for step in self._steps_between(*pair))
+        self._fill(distant, self._chain_fields, refine_chained)
 
-    def _refine(self, first: int, last: int) -> None:
-        refine = refine_adjacent if last - first == 1 else refine_chained
-        refined = refine(self.rgb[[first, last]], [self._fields[first, last], self._fields[last, first]], self._search)
-        self._fields[first, last], self._fields[last, first] = refined
+    def _fill(
+        self,
+        pairs: list[Pair],
+        make: Callable[[Pair], tuple[Tensor, Tensor | None]],
+        refine: Callable[[ClipFrames, np.ndarray, Tensor, DisFlow], Tensor] | None = None,
+    ) -> None:
+        """Caches the flow and the uncertainty that `make` gives for both directions of the pairs that are missing."""
+        pairs = [pair for pair in pairs if pair not in self._fields]
+        for batch in filters.batches(len(pairs), 2 * math.prod(self.size), self._frames.device):
+            made = {pair: make(pair) for pair in _both_ways(pairs[batch])}
+            fields = torch.cat([field for field, _ in made.values()])
+            if refine is not None:
+                fields = refine(self._frames, np.array(list(made)), fields, self._search)
+            self._fields.update(zip(made, filters.download(fields)))
+
+            if uncertainties := {pair: values for pair, (_, values) in made.items() if values is not None}:
+                self._uncertainty.update(zip(uncertainties, filters.download(torch.cat([*uncertainties.values()]))))
+
+    def _upload(self, image: np.ndarray) -> Tensor:
+        return filters.upload(image, self._frames.device)[None]
+
+    def _downsample(self, larger: "PairFlows", pair: Pair) -> tuple[Tensor, Tensor | None]:
+        """Returns a pair's flow from `larger` at this size, with the uncertainty of a forward pair."""
+        field = filters.resize_flow(self._upload(larger._fields[pair]), self.size)
+        if pair[0] > pair[1] or pair not in larger._uncertainty:
+            return field, None
+        return field, filters.resize(self._upload(larger._uncertainty[pair]), self.size, cv2.INTER_LINEAR)
 
     def _ask_model(self, pairs: list[Pair]) -> PairFlow:
-        prediction = self.flow(self.rgb, np.array(pairs, np.int64))
+        prediction = self.model(self.rgb, np.array(pairs, np.int64))
         self._fields.update(zip(pairs, prediction.flow))
         if prediction.uncertainty is not None:
             self._uncertainty.update(zip(pairs, prediction.uncertainty))
         return prediction
 
-    def _chain_fields(self, pair: Pair) -> Field:
-        """Computes the flow between two distant frames by composing the flow fields of the steps between them.
+    def _chain_fields(self, pair: Pair) -> tuple[Tensor, Tensor | None]:
+        """Composes the cached flow fields of the steps between two distant frames.
 
-        Also caches its uncertainty, which for each pixel is that of the most uncertain step.
+        Also returns the uncertainty, which for each pixel is that of the most uncertain step.
         """
         first_step, *steps = self._steps_between(*pair)
-        total = self._field(first_step)
-        uncertainty = self._uncertainty.get(first_step)
+        has_uncertainty = first_step in self._uncertainty and any(step in self._uncertainty for step in steps)
+        uncertainty = self._upload(self._uncertainty[first_step]) if has_uncertainty else None
+        total = self._upload(self._fields[first_step])
         for step in steps:
-            field = self._field(step)
             if uncertainty is not None and step in self._uncertainty:
-                uncertainty = np.maximum(uncertainty, read_along(self._uncertainty[step], total))
-                self._uncertainty[pair] = uncertainty
-            total = chain(total, field)
-        return total
+                of_step = filters.sample_along(self._upload(self._uncertainty[step])[..., None], total)
+                uncertainty = uncertainty.maximum(of_step[..., 0])
+            total = filters.sample_along(self._upload(self._fields[step]), total).add_(total)
+        return total, uncertainty
 
     def _chain(self, first: int, last: int) -> list[Pair]:
         """Returns the pairs whose flows are chained to give the flow from `first` to `last`."""
@@ -239,18 +251,6 @@ class PairFlows:
                     chains[target] = [*chains[source], (source, target)]
         return chains[last]
 
-    def at_most(self, long_side: int) -> "PairFlows":
-        """Returns the optical flow cache of this clip downscaled to at most `long_side` pixels on its longer side.
-
-        It is used to estimate geometry and motion masks. It refines other models' flow with OpenCV's DIS optical flow,
-        which does not affect the stored flow labels.
-        """
-        scale = min(1.0, long_side / max(self.size))
-        small = (round(self.size[0] * scale), round(self.size[1] * scale))
-        if small not in self._smaller:
-            self._smaller[small] = PairFlows(warping.resized(self.rgb, small), self.flow, larger=self)
-        return self._smaller[small]
-
     def at_points(
         self, pairs: Int64[np.ndarray, "E 2"], points: Float[Tensor, "N 2"]
     ) -> tuple[Float[Tensor, "E N 2"], Float[Tensor, "E N"], Float[Tensor, "E N"]]:
@@ -266,6 +266,7 @@ class PairFlows:
 
         start_uv = points.float().cpu().numpy()
         chains = [tuple(self._chain(int(i), int(j))) for i, j in pairs]
+        self._compute(_both_ways([step for steps in chains for step in steps]))
         cache: dict[tuple[Pair, ...], _TrackedPoints] = {
             (): _TrackedPoints(start_uv, np.zeros_like(start_uv), np.ones_like(start_uv[:, 0]))
         }
@@ -293,7 +294,7 @@ class PairFlows:
         for pair_worst, (first, last) in zip(worst, pairs.tolist()):
             uv = points.float().cpu().numpy()
             for i, j in self._chain(first, last):
-                end = uv + _sample(self._field((i, j)), uv)
+                end = uv + _sample(self._fields[i, j], uv)
                 uncertainty = self._uncertainty.get((min(i, j), max(i, j)))
                 if uncertainty is not None:
                     np.maximum(pair_worst, _sample(uncertainty, uv if i < j else end), out=pair_worst)
@@ -309,8 +310,8 @@ class PairFlows:
         if steps not in cache:
             uv, cycle, trust = self._track_points(steps[:-1], cache)
             i, j = steps[-1]
-            end = uv + _sample(self._field((i, j)), uv)
-            back = end + _sample(self._field((j, i)), end)
+            end = uv + _sample(self._fields[i, j], uv)
+            back = end + _sample(self._fields[j, i], end)
             # Clips store only the forward uncertainty, so a backward step is judged from its end.
             step_trust = _sample(self._trust(i, j), uv) if i < j else _sample(self._trust(j, i), end)
             cache[steps] = _TrackedPoints(end, cycle + back - uv, np.minimum(trust, step_trust))
@@ -320,13 +321,17 @@ class PairFlows:
         """Returns the photometric confidence of each flow vector of a forward pair, from 0 to 1."""
         pair = first, last
         if pair not in self._agreement:
-            agreement = photometric.agreement(self._gray[first], self._gray[last], self._field(pair))
+            agreement = photometric.agreement(self._gray[first], self._gray[last], self._fields[pair])
             self._agreement[pair] = agreement * (self._uncertainty.get(pair, np.float32(0)) < MAX_UNCERTAINTY)
         return self._agreement[pair]
 
     @cached_property
     def _gray(self) -> list[np.ndarray]:
         return [cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY) for frame in self.rgb]
+
+
+def _both_ways(pairs: list[Pair]) -> list[Pair]:
+    return [*pairs, *((last, first) for first, last in pairs)]
 
 
 def certainty(uncertainty: Float[Tensor, "E N"]) -> Float[Tensor, "E N"] | None:

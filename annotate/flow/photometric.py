@@ -3,11 +3,13 @@
 Forward and backward flow can agree on a wrong match, and only the frames show that.
 """
 
-import cv2
 import numpy as np
-from jaxtyping import Float32, UInt8
+from jaxtyping import Float32, Int, UInt8
+from torch import Tensor
 
-from ...shared.geometry.flow import Field, read_along
+from ...shared.geometry import filters
+from ...shared.geometry.flow import Field
+from ...shared.geometry.solver import cauchy_weight
 
 WINDOW_PX = 7
 NOISE = 0.5
@@ -15,22 +17,42 @@ NOISE = 0.5
 
 Gray = UInt8[np.ndarray, "H W"]
 Map = Float32[np.ndarray, "H W"]
+Maps = Float32[Tensor, "B H W"]
+Indices = int | Int[np.ndarray, "..."]
+"""The numbers of some frames, which broadcast against a batch."""
 
 
-def error(first: Gray, second: Gray, flow: Field) -> Map:
+def error(first: Maps, second: Maps, flow: Float32[Tensor, "B H W 2"]) -> Maps:
     """Returns the photometric error around each pixel in gray levels, ignoring changes of brightness."""
-    return contrast(read_along(second.astype(np.float32), flow) - first)
+    return contrast(filters.sample_along(second[..., None], flow)[..., 0].sub_(first))
 
 
-def contrast(image: Map) -> Map:
+def contrast(images: Maps) -> Maps:
     """Returns the local standard deviation plus `NOISE`. The finest detail is left out, because warping blurs it."""
-    smooth = cv2.GaussianBlur(image, (3, 3), 0)
-    mean = cv2.blur(smooth, (WINDOW_PX, WINDOW_PX))
-    variance = cv2.blur(smooth * smooth, (WINDOW_PX, WINDOW_PX)) - mean * mean
-    return np.sqrt(variance.clip(min=0)) + NOISE
+    return filters.deviation(images, WINDOW_PX).add_(NOISE)
 
 
 def agreement(first: Gray, second: Gray, flow: Field) -> Map:
     """Scores each flow vector: near 1 if its two patches match, and near 0 if their error is twice their contrast."""
-    relative = error(first, second, flow) / (contrast(first.astype(np.float32)) + 4 * NOISE)
+    start, end, field = map(as_batch, (first, second, flow))
+    (relative,) = (error(start, end, field) / (contrast(start) + 4 * NOISE)).numpy()
     return np.exp(-(relative**2))
+
+
+def color_error(
+    images: UInt8[Tensor, "T h w 3"], frames: Indices, others: Indices, uv: Float32[Tensor, "*batch 2 h w"]
+) -> Float32[Tensor, "*batch h w"]:
+    """Returns the difference, in gray levels, between the images `frames`, and the images `others` sampled at `uv`."""
+    own = filters.take(images, np.asarray(frames))
+    sampled = filters.sample(images, np.broadcast_to(others, uv.shape[:-3]), uv)
+    return filters.gray(sampled.maximum(own).sub_(sampled.minimum(own)))
+
+
+def color_consistency(color_errors: Float32[Tensor, "*batch h w"], noise: float) -> Float32[Tensor, "*batch h w"]:
+    """Returns how well the window around each pixel matches, from 0 to 1. It is 1/2 at an error of `noise`."""
+    return cauchy_weight(filters.mean(color_errors, 3).square_(), noise)
+
+
+def as_batch(image: np.ndarray) -> Tensor:
+    """Returns a gray image or a flow field as a batch of one, on the CPU."""
+    return filters.upload(np.asarray(image, np.float32), "cpu")[None]

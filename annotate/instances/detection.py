@@ -6,7 +6,7 @@ import numpy as np
 
 from ...shared.clip import AnnotatedClip, Instances
 from ..annotator import FlowModel
-from ..flow.stage import refined_flow
+from ..flow.workspace import Workspace
 from ..labels import Labels
 from .detector import Detect
 from .segmenter import Segment
@@ -28,7 +28,8 @@ class DetectInstances:
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
         """Detects movable objects in keyframes, segments them with SAM, and tracks their masks through the clip."""
-        tracker = Tracker(clip, refined_flow(clip, flow, self.long_side_px), self.segment, self.every)
+        grid = Workspace.of(clip.rgb, flow).follow_refined(clip.flow, self.long_side_px)
+        tracker = Tracker(grid, self.segment, self.every)
         empty_mask = np.zeros(tracker.size, bool)
         detections = dict(zip(tracker.keyframes, self.detect(clip.rgb[tracker.keyframes])))
         boxes = {

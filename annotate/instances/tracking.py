@@ -8,17 +8,18 @@ memory of SAM 2.1 is not used, because it costs a pass for each instance.
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import pairwise
 
 import cv2
 import numpy as np
+import torch
 from jaxtyping import Bool, Float32, Int32, UInt8
 
-from ...shared.clip import Clip, Flow
+from ...shared.geometry import filters
 from ...shared.geometry.flow import read
-from ...shared.geometry.nearest import box_of
-from ...shared.geometry.solver import cauchy_weight
-from ..flow import warping
+from ..flow import photometric, warping
+from ..flow.grid import FlowGrid
 from .segmenter import Masks, Prompts, Segment, predict_in_few_calls
 
 NUM_PIXELS = 240 * 384
@@ -78,12 +79,13 @@ class Tracker:
     Those frames are the `keyframes`. Masks have the reduced resolution `size`.
     """
 
-    def __init__(self, clip: Clip, flow: Flow, segment: Segment, every: int) -> None:
-        self.size = warping.shrink_by_integer(clip.shape[1:], NUM_PIXELS)
-        self.keyframes = warping.evenly_spaced(len(clip.rgb), every)
-        self._rgb = warping.resized_frames(clip.rgb, self.size)
-        self._flow = warping.reduced(flow)
-        self._ask = segment(clip.rgb[self.keyframes])
+    def __init__(self, flow: FlowGrid, segment: Segment, every: int) -> None:
+        self._frames = frames = flow.frames
+        self.size = warping.shrink_by_integer(frames.size, NUM_PIXELS)
+        self.keyframes = warping.evenly_spaced(len(frames.rgb), every)
+        self._rgb = frames.at(self.size)
+        self._flow = flow.reduced()
+        self._ask = segment(frames.rgb[self.keyframes])
 
     def predict_masks(self, prompts: Mapping[int, Prompts]) -> Iterator[tuple[int, list[ScoredMask]]]:
         """Prompts SAM with the points or boxes of some keyframes. Yields each keyframe's number with its masks."""
@@ -125,24 +127,35 @@ class Tracker:
 
     def ids(self, tracks: Sequence[Track], size: Sequence[int]) -> Int32[np.ndarray, "T H W"]:
         """Renders the tracks as an instance ID map for every frame. IDs count from 1, and 0 is the background."""
-        ids = np.zeros((len(self._rgb), *size), np.int32)
         if not tracks:
-            return ids
+            return np.zeros((len(self._rgb), *size), np.int32)
+        upload = partial(filters.upload, device=self._frames.device)
+        ids = torch.zeros(len(self._rgb), *size, dtype=torch.int32, device=self._frames.device)
 
+        # The logits are upsampled before they are compared, so that boundaries are smooth.
         for t in self.keyframes:
-            ids[t] = _logits_to_id_map(self._stabilize_masks(tracks, t), size)
+            filters.mark_highest(ids[t], {k: upload(logits) for k, logits in self._stabilize_masks(tracks, t).items()})
 
         # The other frames blend the warped logits of the keyframes before and after them.
-        for t, sides in warping.from_both_sides(self._flow, self.keyframes, self.size):
-            weights = [share * self._photometric_consistency(t, key, at) for key, share, at, _ in sides]
-            earlier_weight = weights[0] / (weights[0] + weights[1])
-            blended = dict[int, Logits]()
-            for k, track in enumerate(tracks, 1):
-                if any(key in track.logits for key, *_ in sides):
-                    logits = [read(track.logits[key], *at) if key in track.logits else -1 for key, _, at, _ in sides]
-                    blended[k] = logits[1] + earlier_weight * (logits[0] - logits[1])
-            ids[t] = _logits_to_id_map(blended, size)
-        return ids
+        images = self._frames.on_device(self.size)
+        logits = [{key: upload(values)[None, ..., None] for key, values in track.logits.items()} for track in tracks]
+        for t, sides in self._flow.from_both_sides(self.keyframes, self.size):
+            keys = np.array([side.frame for side in sides])
+            uv = upload(np.array([side.coordinates for side in sides]))
+            early, late = photometric.color_consistency(photometric.color_error(images, t, keys, uv), COLOR_NOISE)
+            early, late = sides[0].share * early, sides[1].share * late
+            earlier_weight = early / (early + late)
+
+            blended = {}
+            for k, by_key in enumerate(logits, 1):
+                if any(key in by_key for key in keys):
+                    before, after = (
+                        filters.sample(by_key[key], np.array(0), at)[..., 0] if key in by_key else -1
+                        for key, at in zip(keys, uv)
+                    )
+                    blended[k] = earlier_weight * (before - after) + after
+            filters.mark_highest(ids[t], blended)
+        return filters.download(ids)
 
     def _stabilize_masks(self, tracks: Sequence[Track], t: int) -> dict[int, Logits]:
         """Returns the mask logits of keyframe t by instance ID, after a majority vote among the nearby keyframes.
@@ -153,7 +166,7 @@ class Tracker:
         origins = {t: warping.pixel_grid(self.size)}
         for other in self.keyframes:
             if 0 < abs(other - t) <= STEADY_FRAMES:
-                origins[other] = warping.upsample_coordinates(warping.trace(self._flow, other, t), self.size)
+                origins[other] = warping.upsample_coordinates(self._flow.trace(other, t), self.size)
         if len(origins) < 3:
             return {k: track.logits[t] for k, track in enumerate(tracks, 1) if t in track.logits}
 
@@ -167,16 +180,11 @@ class Tracker:
                 stabilized[k] = np.where(votes >= majority, np.maximum(logits, 1), logits)
         return stabilized
 
-    def _photometric_consistency(self, t: int, key: int, at: warping.Coordinates) -> Float32[np.ndarray, "h w"]:
-        """Returns how well each pixel of frame t matches its origin `at` in a keyframe, from 0 to 1."""
-        difference = cv2.cvtColor(cv2.absdiff(self._rgb[t], read(self._rgb[key], *at)), cv2.COLOR_RGB2GRAY)
-        return cauchy_weight(cv2.blur(difference.astype(np.float32), (3, 3)) ** 2, COLOR_NOISE)
-
     def _warp_masks(self, tracks: Sequence[Track], start: int, t: int) -> dict[Track, Mask]:
         """Warps the masks of keyframe `start` into keyframe t along the flow."""
         if not tracks:
             return {}
-        at = warping.upsample_coordinates(warping.trace(self._flow, start, t), self.size)
+        at = warping.upsample_coordinates(self._flow.trace(start, t), self.size)
         return {track: read(track.logits[start], *at) > 0 for track in tracks}
 
     def _extend_tracks(self, tracks: Sequence[Track], expected: dict[Track, Mask], t: int, occupied: Mask) -> None:
@@ -246,21 +254,6 @@ def _match_by_iou(proposals: Sequence[Proposal], expected: dict[Track, Mask]) ->
 
     unmatched = [(proposal, None) for proposal in proposals if proposal not in matches]
     return [*matches.items(), *unmatched]
-
-
-def _logits_to_id_map(logits: dict[int, Logits], size: Sequence[int]) -> Int32[np.ndarray, "H W"]:
-    """Gives each pixel the ID of the instance with the highest positive mask logit, or 0 if there is none.
-
-    The logits are upsampled to `size` before they are compared, so that boundaries are smooth.
-    """
-    ids = np.zeros(size, np.int32)
-    best = np.zeros(size, np.float32)
-    for k, values in logits.items():
-        values = cv2.resize(values, (size[1], size[0]))
-        box = box_of(values > 0)
-        ids[box][values[box] > best[box]] = k
-        best[box] = np.maximum(best[box], values[box])
-    return ids
 
 
 def _box(mask: Mask) -> Float32[np.ndarray, " 4"]:

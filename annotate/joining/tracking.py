@@ -19,7 +19,9 @@ from ..cameras.geometry.keyframes import point_grid
 from ..cameras.inputs.views import LONG_SIDE_PX, MOVABLE_WEIGHT, SMEAR_PX
 from ..flow import warping
 from ..flow.dis import Dis
+from ..flow.grid import resized_flow
 from ..flow.pairs import PairFlows
+from ..flow.workspace import Workspace
 from .seams import sample_nearest, static_with_depth
 
 GRID_POINTS = 24
@@ -154,8 +156,8 @@ def _at_working_size(rgb: UInt8[np.ndarray, "T H W 3"], *stored_flows: Flow | No
     """Returns the flow between any of these frames at the working size. What is not stored is computed on demand."""
     scale = min(1.0, LONG_SIDE_PX / max(rgb.shape[1:3]))
     size = round(scale * rgb.shape[1]), round(scale * rgb.shape[2])
-    flows = PairFlows(warping.resized(rgb, size), Dis().load())
-    flows.remember(*(warping.reduced(flow, size) for flow in stored_flows if flow is not None))
+    flows = Workspace(warping.resized(rgb, size), Dis().load()).pairs
+    flows.remember(*(resized_flow(flow, size) for flow in stored_flows if flow is not None))
     return flows
 
 

@@ -15,7 +15,8 @@ import numpy as np
 from jaxtyping import Bool, Float32, Int, Int32
 from scipy import ndimage
 
-from ...shared.clip import AnnotatedClip, Flow, Instances
+from ...shared import camera
+from ...shared.clip import AnnotatedClip, Instances
 from ..annotator import FlowModel
 from ..cameras import flags
 from ..cameras.geometry.keyframes import with_keyframes
@@ -24,7 +25,8 @@ from ..depth.sky import find_sky
 from ..fixed import watermarks
 from ..fixed.edges import EdgeStatistics, to_small_gray
 from ..flow import warping
-from ..flow.stage import refined_flow
+from ..flow.grid import FlowGrid
+from ..flow.workspace import Workspace
 from ..instances import prompts
 from ..instances.classes import CARS
 from ..instances.segmenter import Segment
@@ -60,7 +62,8 @@ class FindDynamic:
         With ground-truth depth and cameras, a rigidity test replaces the network, and SAM is not used. The sky and
         overlays are never dynamic.
         """
-        sky, uncertain_sky = find_sky(clip, self.segment, self.every)
+        workspace = Workspace.of(clip.rgb, flow)
+        sky, uncertain_sky = find_sky(clip, workspace, self.segment, self.every)
         if len(clip.rgb) < 2:
             empty_masks = np.zeros(clip.shape, bool)
             return Labels(
@@ -74,9 +77,9 @@ class FindDynamic:
             if mask is not None:
                 excluded = np.logical_or(excluded, mask)
 
-        pairs = with_keyframes(clip.rgb, flow, self.long_side_px)
-        adjacent_flow = refined_flow(clip, flow, self.long_side_px)
-        coarse_flow = warping.reduced(adjacent_flow, warping.size_within(clip.shape[1:], evidence.NUM_PIXELS))
+        pairs = with_keyframes(clip.rgb, workspace, self.long_side_px)
+        adjacent_flow = workspace.follow_refined(clip.flow, self.long_side_px)
+        coarse_flow = adjacent_flow.reduced(warping.size_within(clip.shape[1:], evidence.NUM_PIXELS))
         inverse_depth = _normalized_inverse_depth(clip, coarse_flow)
         nearness = inverse_depth * _has_parallax(clip)
 
@@ -86,7 +89,8 @@ class FindDynamic:
             logits = np.where(measured.find_moving_pixels(clip, pairs), MAX_LOGIT, -MAX_LOGIT).astype(np.float32)
             plain_movers = np.zeros(nearness.shape, bool)
         else:
-            logits = self.weigh(clip.rgb, clip.cameras, coarse_flow)
+            intrinsics = camera.resized(clip.cameras.intrinsics, clip.shape[1:], coarse_flow.size)
+            logits = self.weigh(coarse_flow.rgb, replace(clip.cameras, intrinsics=intrinsics), coarse_flow.flow)
             logits = np.where(warping.resized_mask(excluded, logits.shape[1:]), np.float32(-MAX_LOGIT), logits)
             plain_movers = plain.find_moving_surfaces(clip, coarse_flow, excluded)
 
@@ -101,7 +105,7 @@ class FindDynamic:
             instances = clip.instances
             non_solid = np.zeros_like(dynamic)
         else:
-            tracker = Tracker(clip, adjacent_flow, self.segment, self.every)
+            tracker = Tracker(adjacent_flow, self.segment, self.every)
             dynamic, non_solid, instances = _segment_motion_with_sam(clip, logits, vote, tracker, coarse_flow)
         attached = attached & ~excluded
         dynamic = (dynamic & ~excluded) | attached
@@ -159,7 +163,7 @@ def _segment_motion_without_sam(clip: AnnotatedClip, logits: MotionLogits, vote:
 
 
 def _find_refuted_regions(
-    clip: AnnotatedClip, dynamic: Masks, attached: Mask, logits: MotionLogits, flow: Flow
+    clip: AnnotatedClip, dynamic: Masks, attached: Mask, logits: MotionLogits, flow: FlowGrid
 ) -> Masks:
     """Marks the regions that a static surface explains. A region is judged over all its frames, so that none flickers.
 
@@ -178,7 +182,7 @@ def _find_refuted_regions(
 
 
 def _segment_motion_with_sam(
-    clip: AnnotatedClip, raw_logits: MotionLogits, vote: voting.InstanceMotionVote, tracker: Tracker, flow: Flow
+    clip: AnnotatedClip, raw_logits: MotionLogits, vote: voting.InstanceMotionVote, tracker: Tracker, flow: FlowGrid
 ) -> tuple[Masks, Masks, Instances]:
     """Turns per-pixel motion logits into masks of whole moving objects, with the help of SAM.
 
@@ -276,11 +280,11 @@ def _has_parallax(clip: AnnotatedClip) -> bool:
     return (flags.WITHOUT_PARALLAX | flags.UNRELIABLE | {"dynamic_dominated"}).isdisjoint(clip.cameras.flags)
 
 
-def _normalized_inverse_depth(clip: AnnotatedClip, flow: Flow) -> voting.Maps:
+def _normalized_inverse_depth(clip: AnnotatedClip, flow: FlowGrid) -> voting.Maps:
     """Returns the network's inverse depth at the flow's resolution, with a median of 1. It is 0 where it is unknown."""
     if clip.raw_depth is None or not clip.raw_depth.valid.any():
-        return np.zeros((len(clip.rgb), *flow.forward.shape[1:3]), np.float32)
-    return rough_depth.inverse_depth(clip.raw_depth, flow, flow.forward.shape[1:3])
+        return np.zeros((len(clip.rgb), *flow.size), np.float32)
+    return rough_depth.inverse_depth(clip.raw_depth, flow, flow.size)
 
 
 def _find_attached(clip: Inputs, inverse_depth: voting.Maps, *, is_measured: bool) -> tuple[Mask, Mask]:

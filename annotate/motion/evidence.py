@@ -1,13 +1,11 @@
 """Predicts the log odds that each pixel moves: the motion network's output, averaged over time along the flow."""
 
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 
 import numpy as np
 import torch
 from jaxtyping import Float32, UInt8
 
-from ...shared import camera
 from ...shared.clip import Cameras, Flow
 from ...shared.geometry.flow import read
 from ...shared.process.clock import in_network
@@ -73,9 +71,7 @@ def load(device: str, every: int = 1) -> PredictMotion:
 
     def predict_motion(rgb: np.ndarray, cameras: Cameras, flow: Flow) -> MotionLogits:
         frames = warping.evenly_spaced(len(rgb), every)
-        grid = flow.forward.shape[1:3]
-        cameras = replace(cameras, intrinsics=camera.resized(cameras.intrinsics, rgb.shape[1:3], grid))
-        return smooth_along_flow(predict(warping.resized_frames(rgb, grid), cameras, flow, frames), frames, flow)
+        return smooth_along_flow(predict(rgb, cameras, flow, frames), frames, flow)
 
     return predict_motion
 

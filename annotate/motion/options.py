@@ -190,6 +190,7 @@ class Motion(Annotator):
         return find_dynamic
 
     def _load_scene_flow(self) -> Annotate:
+        from ..flow.workspace import Workspace
         from .scene_flow import find_scene_flow
 
-        return lambda clip, flow: find_scene_flow(clip, self)
+        return lambda clip, flow: find_scene_flow(clip, self, Workspace.of(clip.rgb, flow).frames.device)

@@ -6,10 +6,11 @@ import torch
 from jaxtyping import Bool
 from scipy import ndimage
 
-from ...shared.clip import AnnotatedClip, Flow
+from ...shared.clip import AnnotatedClip
 from ...shared.geometry import filters
 from ...shared.geometry.nearest import nearest
 from ..flow import warping
+from ..flow.grid import FlowGrid
 from .neighbors import Coordinates, FlowTracker, length
 from .solid import MAX_ERROR_RATIO, MIN_SHIFT_PX, SMEAR_PX
 from .verify import MIN_CONTRAST, measure_contrast
@@ -21,15 +22,15 @@ CAMERA_ERROR = 0.5
 """The share of a static point's flow that the cameras may miss, for example if they ignore a slow travel."""
 
 
-def find_moving_surfaces(clip: AnnotatedClip, flow: Flow, excluded: Bool[np.ndarray, "T H W"]) -> Masks:
+def find_moving_surfaces(clip: AnnotatedClip, flow: FlowGrid, excluded: Bool[np.ndarray, "T H W"]) -> Masks:
     """Marks the plain surfaces that move, with their rims. `excluded` pixels, such as the sky, are no surface.
 
     Most of a surface's flow must fit no static point. Flow also spills from a moving object over a blank wall, and
     follows shading and noise, so the surface's faint texture and its outline must confirm that flow.
     """
     assert clip.cameras is not None
-    tracks = FlowTracker(flow, clip.cameras, clip.shape[1:])
-    rgb = warping.resized_frames(clip.rgb, flow.forward.shape[1:3])
+    tracks = FlowTracker(flow.flow, clip.cameras, clip.shape[1:])
+    rgb = flow.rgb
     is_plain = np.stack([measure_contrast(frame) for frame in rgb]) < MIN_CONTRAST
     is_plain &= ~warping.resized_mask(excluded, is_plain.shape[1:])
     gray = filters.mean(torch.from_numpy(rgb.mean(-1, np.float32)), 3)[..., None]

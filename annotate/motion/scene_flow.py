@@ -3,8 +3,7 @@
 scene_flow_t(u) = P_{t+1}(u + F_t(u)) - P_t(u)   where dynamic, else exactly 0;  P: world-frame points.
 """
 
-from collections import Counter
-from functools import reduce
+from functools import partial
 from typing import Literal, Protocol, runtime_checkable
 
 import cv2
@@ -15,7 +14,7 @@ from torch import Tensor
 
 from ...shared import camera
 from ...shared.clip import AnnotatedClip, Flow, Points
-from ...shared.geometry import warp
+from ...shared.geometry import filters, warp
 from ...shared.geometry.nearest import box_of
 from ..labels import Inputs, Labels, SceneFlow
 from .model.adopt import adopt_vectors
@@ -33,16 +32,16 @@ class Options(Protocol):
     max_speed_ratio: float
 
 
-def find_scene_flow(clip: Inputs, config: Options) -> Labels:
+def find_scene_flow(clip: Inputs, config: Options, device: str = "cpu") -> Labels:
     """Computes a clip's scene flow between adjacent frames, and between the VAE's latent frames (every fourth).
 
     A dataset's scene flow is kept, and a 4-D model's is used at the dynamic pixels. Where neither has a value, the
-    scene flow comes from optical flow and depth.
+    scene flow comes from optical flow and depth, on `device`.
     """
     assert clip.motion is not None
     assert clip.flow is not None
     assert clip.key_flow is not None
-    estimator = _SceneFlowEstimator(clip, config)
+    estimator = _SceneFlowEstimator(clip, config, device)
     scores = {"motion_dynamic": float(clip.motion.dynamic_in_scene.mean())}
 
     def estimate(flow: Flow, prefix: str) -> tuple[np.ndarray, np.ndarray]:
@@ -72,7 +71,7 @@ def find_scene_flow(clip: Inputs, config: Options) -> Labels:
 class _SceneFlowEstimator:
     """Computes scene flow from flow and depth (equation 5 of the paper) at the dynamic pixels of a clip."""
 
-    def __init__(self, clip: AnnotatedClip, config: Options) -> None:
+    def __init__(self, clip: AnnotatedClip, config: Options, device: str) -> None:
         """Collects the labels that scene flow needs, and marks the dynamic pixels that lie on no depth edge."""
         geometry = clip.points or clip.depth
         assert geometry is not None
@@ -80,6 +79,7 @@ class _SceneFlowEstimator:
         assert clip.cameras is not None
 
         self._config = config
+        self._device = device
         self._cameras = clip.cameras
         self._times = clip.frame_times
         self._points = clip.points
@@ -110,48 +110,49 @@ class _SceneFlowEstimator:
             valid &= ~self._unknown[starts]
         vectors = np.zeros((*valid.shape, 3), np.float32)
 
-        passed = Counter[str]()
         pairs = [pair for pair, dynamic in enumerate(self._dynamic[starts]) if dynamic.any()]
-        results = [self._compute_displacements(flow, pair, passed) for pair in pairs]
-        num_tested = int(np.count_nonzero(self._dynamic[starts]))
-        shares = {test: count / num_tested for test, count in passed.items()}
+        if not pairs:
+            return vectors, valid, {}
+        indices = [np.flatnonzero(self._dynamic[pair * flow.stride]) for pair in pairs]
+        lifted = [self._compute_displacements(flow, pair, index) for pair, index in zip(pairs, indices)]
+        names = list(lifted[0][1])
+        moved = torch.cat([displacements for displacements, _ in lifted])
+        passes = filters.download(torch.cat([torch.stack([*tests.values()]) for _, tests in lifted], 1))
+        shares = {name: np.count_nonzero(passed) / len(passed) for name, passed in zip(names, passes)}
 
         # Discard the outliers in speed, and store the rest.
-        durations = (np.diff(self._times[:: flow.stride]) / flow.stride).tolist()
-        speeds = [moved.norm(dim=-1).numpy() / durations[pair] for pair, (_, moved) in zip(pairs, results)]
-        count = sum(map(len, speeds))
-        if count:
-            max_speed = self._config.max_speed_ratio * np.percentile(np.concatenate(speeds), 99.5)
-            for pair, (index, displacements), speed in zip(pairs, results, speeds):
-                is_inlier = speed <= max_speed
-                vectors[pair].reshape(-1, 3)[index.numpy()[is_inlier]] = displacements.numpy().compress(is_inlier, 0)
-                passed["all"] += int(is_inlier.sum())
-                self._mark_valid_and_fill_boundary(
-                    pair * flow.stride, index.numpy()[is_inlier], vectors[pair], valid[pair]
-                )
-            shares["speed"] = passed["all"] / count
-        if pairs:
-            shares["all"] = passed["all"] / num_tested
-        return vectors, valid, shares
+        counts = [len(index) for index in indices]
+        durations = (np.diff(self._times[:: flow.stride]) / flow.stride).astype(np.float32)
+        speeds = filters.download(moved.norm(dim=-1)) / durations[pairs].repeat(counts)
+        is_kept = passes.all(0)
+        if count := np.count_nonzero(is_kept):
+            is_kept &= speeds <= self._config.max_speed_ratio * np.percentile(speeds[is_kept], 99.5)
+            shares["speed"] = np.count_nonzero(is_kept) / count
+            by_pair = (np.split(values, np.cumsum(counts)) for values in (filters.download(moved), is_kept))
+            for pair, index, displacements, kept in zip(pairs, indices, *by_pair):
+                vectors[pair].reshape(-1, 3)[index[kept]] = displacements.compress(kept, 0)
+                self._mark_valid_and_fill_boundary(pair * flow.stride, index[kept], vectors[pair], valid[pair])
+        shares["all"] = np.count_nonzero(is_kept) / len(is_kept)
+        return vectors, valid, {name: float(share) for name, share in shares.items()}
 
     def _compute_displacements(
-        self, flow: Flow, pair: int, passed: Counter[str]
-    ) -> tuple[Int64[Tensor, " N"], Float32[Tensor, "N 3"]]:
-        """Lifts the optical flow of one frame pair to 3-D displacements, at the dynamic pixels where that is reliable.
+        self, flow: Flow, pair: int, pixels: Int64[np.ndarray, " N"]
+    ) -> tuple[Float32[Tensor, "N 3"], dict[str, Bool[Tensor, " N"]]]:
+        """Lifts the optical flow of one frame pair to 3-D displacements in the world, at these flat pixel indices.
 
-        Returns these pixels' flat indices and world-frame displacements. The counter `passed` is increased by the
-        number of pixels that pass each test of reliability, such as forward-backward consistency.
+        Also returns which pixels pass each test of reliability, such as forward-backward consistency.
         """
         t = pair * flow.stride
         later = (pair + 1) * flow.stride
         height, width = self._z.shape[1:]
-        index = torch.from_numpy(np.flatnonzero(self._dynamic[t]))
+        upload = partial(filters.upload, device=self._device)
+        index = upload(pixels)
 
         def at_start(image: np.ndarray) -> Tensor:
-            return _tensor(image).flatten(0, 1).index_select(0, index)
+            return upload(image).flatten(0, 1).index_select(0, index)
 
         def at_end(image: np.ndarray, mode: Literal["bilinear", "nearest"] = "bilinear") -> Tensor:
-            return warp.sample(_tensor(image).float().reshape(height, width, -1), ends, mode=mode).squeeze(-1)
+            return warp.sample(upload(image).float().reshape(height, width, -1), ends, mode=mode).squeeze(-1)
 
         # Arithmetic on pairs of numbers is several times faster in column-major order.
         uv = torch.stack((index % width, index // width)).float().T + camera.CENTER
@@ -159,7 +160,7 @@ class _SceneFlowEstimator:
         ends = uv + forward
         tests = {
             "in_bounds": warp.in_bounds(ends, height, width),
-            "cycle": warp.cycle(forward[None], _tensor(flow.backward[pair])[None], uv)[1][0],
+            "cycle": warp.cycle(forward[None], upload(flow.backward[pair])[None], uv)[1][0],
             "depth_here": at_start(self._has_depth[t]),
             "depth_there": at_end(self._has_depth[later]) > 0.999,  # at all four pixels around
             "edge_here": at_start(self._smooth[t]),
@@ -170,20 +171,17 @@ class _SceneFlowEstimator:
             tests["instance"] = at_end(self._instances[later], "nearest") == at_start(self._instances[t])
         if flow.uncertainty is not None:
             tests["uncertainty"] = at_start(flow.uncertainty[pair]) < self._config.max_uncertainty
-        passed.update({test: int(passes.count_nonzero()) for test, passes in tests.items()})
 
         if self._points is not None:
             start, end = at_start(self._points.p_cam[t]), at_end(self._points.p_cam[later])
         else:
-            intrinsics = _tensor(self._cameras.intrinsics).float()
+            intrinsics = upload(self._cameras.intrinsics).float()
             start = camera.unproject(uv, at_start(self._z[t]), intrinsics[t])
             end = camera.unproject(ends, at_end(self._z[later]), intrinsics[later])
-        poses = torch.tensor(self._cameras.world_from_cam[[t, later]])
-        poses[:, :3, 3] -= poses[0, :3, 3].clone()  # single precision is too coarse far from the origin
-        displacements = camera.transform(poses[1].float(), end) - camera.transform(poses[0].float(), start)
-
-        kept = reduce(torch.logical_and, tests.values()).nonzero()[:, 0]
-        return index.index_select(0, kept), displacements.index_select(0, kept)
+        poses = self._cameras.world_from_cam[[t, later]]
+        poses[:, :3, 3] -= poses[0, :3, 3]  # single precision is too coarse far from the origin
+        world_from_start, world_from_end = upload(poses).float()
+        return camera.transform(world_from_end, end) - camera.transform(world_from_start, start), tests
 
     def _mark_valid_and_fill_boundary(
         self,
@@ -232,7 +230,3 @@ def _exclude_depth_edges(
         nearest = cv2.erode(np.where(mask[box], z[box], np.inf), kernel)
         smooth[box] = mask[box] & (farthest / ratio < nearest)
     return smooth
-
-
-def _tensor(array: np.ndarray) -> Tensor:
-    return torch.from_numpy(np.ascontiguousarray(array))

@@ -15,10 +15,10 @@ import numpy as np
 import torch
 from jaxtyping import Bool, Float, Float32, Int32
 
-from ...shared.clip import AnnotatedClip, Flow
+from ...shared.clip import AnnotatedClip
 from ...shared.geometry.flow import read
 from ...shared.geometry.nearest import Mask, nearest
-from ..flow import warping
+from ..flow.grid import FlowGrid
 from .cues import WINDOW
 from .evidence import CONFIDENT_LOGIT, MotionLogits
 from .neighbors import FlowTracker, NeighborFrames
@@ -55,7 +55,7 @@ class _Sighting(NamedTuple):
 
 def find_non_solid_instances(
     clip: AnnotatedClip,
-    flow: Flow,
+    flow: FlowGrid,
     frames: Sequence[int],
     ids: Int32[np.ndarray, "T h w"],
     is_moving: Bool[np.ndarray, "T h w"],
@@ -70,8 +70,8 @@ def find_non_solid_instances(
         return []
 
     assert clip.cameras is not None
-    tracks = FlowTracker(flow, clip.cameras, clip.shape[1:])
-    rgb = warping.resized_frames(clip.rgb, ids.shape[1:])
+    tracks = FlowTracker(flow.flow, clip.cameras, clip.shape[1:])
+    rgb = flow.frames.at(ids.shape[1:])
     edges = np.stack([frame - cv2.blur(frame, (WINDOW, WINDOW)) for frame in rgb.astype(np.float32)])
 
     sightings = defaultdict[int, list[_Sighting]](list)

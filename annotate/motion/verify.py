@@ -11,10 +11,13 @@ from dataclasses import replace
 import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, Int32, UInt8
+from torch import Tensor
 
-from ...shared.clip import AnnotatedClip, Flow
+from ...shared.clip import AnnotatedClip
+from ...shared.geometry import filters
 from ..depth.views import Map, PosedFrames
-from ..flow import warping
+from ..flow.frames import ClipFrames
+from ..flow.grid import FlowGrid
 from .cues import MAX_DIFFERENCE, WINDOW
 from .neighbors import FlowTracker, NeighborFrames, length
 
@@ -47,7 +50,7 @@ MIN_TRACKED_SHARE = 0.4
 
 def find_static_instances(
     clip: AnnotatedClip,
-    flow: Flow,
+    flow: FlowGrid,
     frames: Sequence[int],
     ids: Int32[np.ndarray, "T h w"],
     by_flow: Bool[np.ndarray, "T h w"],
@@ -63,9 +66,9 @@ def find_static_instances(
     this, because a distant static surface would have the same flow.
     """
     assert clip.cameras is not None
-    views = PosedFrames.from_clip(clip).resize(ids.shape[1:])
-    views = replace(views, rgb=_keep_texture(views.rgb))
-    tracks = FlowTracker(flow, clip.cameras, clip.shape[1:])
+    views = PosedFrames.of(flow.frames, clip.cameras).resize(ids.shape[1:])
+    views = replace(views, frames=ClipFrames(_keep_texture(views.rgb)))
+    tracks = FlowTracker(flow.flow, clip.cameras, clip.shape[1:])
     count = int(ids.max()) + 1
     total_area, moving_area = np.zeros((2, count))
 
@@ -131,18 +134,17 @@ def _excess_photometric_error(
     if np.ptp(views.world_from_cam[:, :3, 3], axis=0).any():
         inverse_depths += [np.full_like(by_flow, share * np.median(by_flow)) for share in PLANES]
 
-    def cost(other: int, at: warping.Coordinates) -> Map:
-        return cv2.blur(np.minimum(views.compare_colors(t, other, at), MAX_DIFFERENCE), (WINDOW, WINDOW))
+    log_z = views.upload(-np.log(inverse_depths))[:, None]
 
-    def static_cost(other: int, inverse_depth: Map) -> Map:
-        at, projected_log_z = views.project(-np.log(inverse_depth), t, other)
-        return np.where(np.isnan(projected_log_z), MAX_DIFFERENCE, cost(other, at))
+    def cost(others: np.ndarray, uv: Tensor) -> Tensor:
+        return filters.mean(views.compare_colors(t, others, uv).clamp_(max=MAX_DIFFERENCE), WINDOW)
 
     excess = []
-    for frames, ends in zip(neighbors.frames[0].T.tolist(), neighbors.ends[0].numpy().swapaxes(0, 1)):
+    for others, ends in zip(neighbors.frames[0].T, neighbors.ends[0].unbind(1)):
         # The better side counts: what is occluded on one side shows on the other.
-        flow_error = np.min([cost(other, (u, v)) for other, (u, v) in zip(frames, ends)], 0)
-        static_error = np.min([static_cost(other, d) for other in frames for d in inverse_depths], 0)
+        flow_error = cost(others, ends).amin(0).numpy()
+        uv, projected_log_z = views.project(log_z, t, others)
+        static_error = cost(others, uv).masked_fill_(projected_log_z.isnan(), MAX_DIFFERENCE).amin((0, 1)).numpy()
         allowed = np.minimum(flow_error, MISMATCH * cv2.blur(contrast, (WINDOW, WINDOW)) + EXPOSURE)
         excess.append(
             np.where(static_error < MAX_DIFFERENCE, static_error - allowed - NOISE - NOISE_OF_CONTRAST * contrast, 0)

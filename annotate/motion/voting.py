@@ -9,11 +9,12 @@ from jaxtyping import Bool, Float32, Float64, Int32
 from scipy import ndimage
 
 from ...shared import camera
-from ...shared.clip import KEY_STRIDE, AnnotatedClip, Flow
+from ...shared.clip import KEY_STRIDE, AnnotatedClip
 from ...shared.geometry.views import Reprojection, relative_poses
 from ..cameras.geometry.triangulate import median_depth
 from ..depth.views import NEAR_Z
 from ..flow import warping
+from ..flow.grid import FlowGrid
 from ..flow.pairs import PairFlows
 
 MOVING_SHARE = 0.35
@@ -49,7 +50,13 @@ class InstanceMotionVote:
     """
 
     def __init__(
-        self, clip: AnnotatedClip, pairs: PairFlows, flow: Flow, nearness: Maps, plain_movers: Masks, still_px: float
+        self,
+        clip: AnnotatedClip,
+        pairs: PairFlows,
+        flow: FlowGrid,
+        nearness: Maps,
+        plain_movers: Masks,
+        still_px: float,
     ) -> None:
         assert clip.cameras is not None
         self._poses = clip.cameras.world_from_cam
@@ -119,9 +126,9 @@ class InstanceMotionVote:
         The camera's flow depends on depth, so both `scene_depth` and infinity are tried, and the larger speed is kept.
         It is thus small only if both the camera and the point stay in place.
         """
-        size = warping.shrink_by_integer(self._flow.forward.shape[1:3], NUM_PIXELS)
+        size = warping.shrink_by_integer(self._flow.size, NUM_PIXELS)
         poses = self._poses
-        flow = warping.reduced(self._flow, size)
+        flow = self._flow.reduced(size).flow
         intrinsics = self._intrinsics_at(size).astype(np.float32)
         grid = warping.pixel_grid(size)
 

@@ -1,4 +1,4 @@
-"""Follows single flow fields on the CPU: samples images along them, chains them, and compares their directions.
+"""Follows single flow fields on the CPU: samples images along them, and chains them.
 
 Coordinates are array indices, as OpenCV reads them: the first pixel's center is at 0. Importing this module loads no
 torch, so the workers that cut videos can use it.
@@ -41,19 +41,3 @@ def read_along(image: Num[np.ndarray, "H W *C"], flow: Field) -> Num[np.ndarray,
 def chain(first: Field, second: Field) -> Field:
     """Returns the flow that follows `first`, and then `second` from where that ends."""
     return first + read_along(second, first)
-
-
-def cycle_error(forward: Field, backward: Field) -> Float32[np.ndarray, "H W"]:
-    """Returns the forward-backward error |F(x) + B(x + F(x))| in pixels. Beyond the image, B continues its border."""
-    return np.asarray(cv2.magnitude(*cv2.split(chain(forward, backward))), np.float32)
-
-
-def resized_field(field: Field, size: tuple[int, int]) -> Float32[np.ndarray, "h w 2"]:
-    """Resizes an optical flow field to `size`, and scales its vectors to the new resolution."""
-    if field.shape[:2] == size:
-        return field
-    is_slight = field.shape[1] < 2 * size[1]  # linear interpolation then leaves out no pixel, and is five times as fast
-    resized = cv2.resize(field, size[::-1], interpolation=cv2.INTER_LINEAR if is_slight else cv2.INTER_AREA)
-    resized[..., 0] *= size[1] / field.shape[1]  # broadcasting over a dimension of two takes ten times as long
-    resized[..., 1] *= size[0] / field.shape[0]
-    return np.asarray(resized, np.float32)

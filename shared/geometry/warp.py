@@ -71,15 +71,21 @@ def cycle(
 ) -> tuple[Float[Tensor, " P *points"], Bool[Tensor, " P *points"]]:
     """Runs the forward-backward consistency check on forward flow that is given at the pixel positions `uv`.
 
-    Returns the error in pixels (inf where the flow leaves the image), and a mask of the consistent flow.
-
-    Flow is consistent if |F + B|² < 0.01 (|F|² + |B|²) + 0.5, with B sampled at the end of F (Sundaram, Brox and
-    Keutzer 2010). The constant allows for interpolation, and the other term for errors that grow with the flow.
+    Returns the error in pixels (inf where the flow leaves the image), and a mask of the flow that `is_consistent`.
     """
     ends = uv + forward
     back = sample(backward, ends)
-    squared = torch.where(in_bounds(ends, *backward.shape[1:3]), _squared(forward + back), torch.inf)
-    return squared.sqrt(), squared < 0.01 * (_squared(forward) + _squared(back)) + CYCLE_TOLERANCE_PX**2
+    is_inside = in_bounds(ends, *backward.shape[1:3])
+    return torch.where(is_inside, _squared(forward + back), torch.inf).sqrt(), is_inside & is_consistent(forward, back)
+
+
+def is_consistent(forward: Float[Tensor, "*points 2"], back: Float[Tensor, "*points 2"]) -> Bool[Tensor, "*points"]:
+    """Tests flow vectors F against the backward flow B at their ends: |F + B|² < 0.01 (|F|² + |B|²) + 0.5.
+
+    The constant allows for interpolation, and the other term for errors that grow with the flow (Sundaram, Brox and
+    Keutzer 2010).
+    """
+    return _squared(forward + back) < 0.01 * (_squared(forward) + _squared(back)) + CYCLE_TOLERANCE_PX**2
 
 
 def length(vectors: Float[Tensor, "*any 2"]) -> Float[Tensor, "*any"]:

@@ -7,16 +7,28 @@ from typing import Any
 import numpy as np
 from scipy.spatial.transform import Rotation
 
+from worldreel.annotate.flow.dis import Dis
+from worldreel.annotate.flow.grid import FlowGrid
+from worldreel.annotate.flow.workspace import Workspace
 from worldreel.annotate.plan import Plan
 from worldreel.annotate.runner import Runner
 from worldreel.pipelines.recipes import annotate_recipe
-from worldreel.shared.clip import AnnotatedClip, Clip
+from worldreel.shared.clip import AnnotatedClip, Clip, Flow
 from worldreel.shared.geometry import poses
 
 
 def bare(clip: Clip, **labels: Any) -> AnnotatedClip:
     """Returns a copy of a clip that has only its frames and the given labels."""
     return AnnotatedClip(id=clip.id, rgb=clip.rgb, fps=clip.fps, source=clip.source, frames=clip.frames, **labels)
+
+
+def workspace(clip: Clip) -> Workspace:
+    return Workspace(clip.rgb, Dis().load())
+
+
+def grid(clip: AnnotatedClip, flow: Flow | None = None) -> FlowGrid:
+    """Returns the grid on which a clip's pixels follow this flow, or else its own."""
+    return workspace(clip).follow(flow or clip.flow)
 
 
 def runner(*options: str, recipe: str = "embedded", until: str = "", **loaded: Callable[..., Any]) -> Runner:

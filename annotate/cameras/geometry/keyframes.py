@@ -15,6 +15,7 @@ from ....shared import camera
 from ....shared.geometry import warp
 from ...annotator import FlowModel
 from ...flow.pairs import Pair, PairFlows, certainty
+from ...flow.workspace import Workspace
 from .bundle import Problem
 
 MIN_KEYFRAMES = 8
@@ -54,7 +55,7 @@ def with_keyframes(rgb: UInt8[np.ndarray, "T H W 3"], flow: FlowModel, long_side
 
     The frames are reduced to a long side of at most `long_side` pixels.
     """
-    pairs = PairFlows.of(rgb, flow).at_most(long_side)
+    pairs = Workspace.of(rgb, flow).at_most(long_side)
 
     # Flow between consecutive keyframes is refined, not only chained. Choosing them before any other use of the cache
     # keeps its results independent of which stage asks first.

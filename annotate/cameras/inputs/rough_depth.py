@@ -4,14 +4,15 @@ import cv2
 import numpy as np
 from jaxtyping import Float32
 
-from ....shared.clip import Flow, RawDepth
+from ....shared.clip import RawDepth
 from ....shared.geometry.flow import read
 from ....shared.geometry.solver import weighted_median
 from ...flow import warping
+from ...flow.grid import FlowGrid
 from ...flow.warping import MIN_TRUST
 
 
-def inverse_depth(raw: RawDepth, flow: Flow, size: tuple[int, int]) -> Float32[np.ndarray, "T h w"]:
+def inverse_depth(raw: RawDepth, flow: FlowGrid, size: tuple[int, int]) -> Float32[np.ndarray, "T h w"]:
     """Interpolates a network's depth along the flow to all frames, and returns it as inverse depth maps of `size`.
 
     The result is scaled to a median of 1, and is 0 where the depth is unknown.
@@ -20,7 +21,7 @@ def inverse_depth(raw: RawDepth, flow: Flow, size: tuple[int, int]) -> Float32[n
     z = warping.resized(raw.z, size, cv2.INTER_NEAREST_EXACT)[frames]
     if raw.inverse:
         z = guess_depth(z)
-    inverse = np.nan_to_num(np.exp(-_interpolate_log_depth(to_log(z), frames, warping.reduced(flow, size))))
+    inverse = np.nan_to_num(np.exp(-_interpolate_log_depth(to_log(z), frames, flow.reduced(size))))
     return inverse / np.median(inverse[inverse > 0]) if inverse.any() else inverse
 
 
@@ -33,12 +34,12 @@ def guess_depth(inverse: Float32[np.ndarray, "*frames h w"]) -> Float32[np.ndarr
 
 
 def _interpolate_log_depth(
-    log_z: Float32[np.ndarray, "K h w"], frames: list[int], flow: Flow
+    log_z: Float32[np.ndarray, "K h w"], frames: list[int], flow: FlowGrid
 ) -> Float32[np.ndarray, "T h w"]:
     """Interpolates log depth maps along the optical flow from `frames` to all frames. Unknown pixels are NaN."""
-    all_log_z = np.full((len(flow.forward) + 1, *log_z.shape[1:]), np.nan, np.float32)
+    all_log_z = np.full((len(flow.frames.rgb), *log_z.shape[1:]), np.nan, np.float32)
     all_log_z[frames] = log_z
-    for t, sides in warping.from_both_sides(flow, frames, log_z.shape[1:]):
+    for t, sides in flow.from_both_sides(frames, log_z.shape[1:]):
         values = [read(all_log_z[key], *positions) for key, _, positions, _ in sides]
         all_log_z[t] = _blend(values, [trust for *_, trust in sides], share=sides[1][1])
     return all_log_z

@@ -13,6 +13,7 @@ from ....shared.clip import AnnotatedClip
 from ...annotator import FlowModel
 from ...flow import warping
 from ...flow.pairs import PairFlows
+from ...flow.workspace import Workspace
 from ..geometry import keyframes, residuals
 from ..geometry.bundle import Problem, SolverSettings, State
 from ..geometry.shutter import MIN_SHAKE_PX, Shutter, fit_readout, measure_turn_rates, reads_columns
@@ -60,7 +61,8 @@ class Views:
 
         Overlays such as subtitles get no weight, and objects that may move get very little.
         """
-        pairs = keyframes.with_keyframes(clip.rgb, flow, long_side_px)
+        workspace = Workspace.of(clip.rgb, flow)
+        pairs = keyframes.with_keyframes(clip.rgb, workspace, long_side_px)
         movable = None
         if clip.motion:
             movable = clip.motion.dynamic
@@ -80,7 +82,7 @@ class Views:
         prior = None
         if raw is not None and raw.valid.any() and clip.flow is not None:
             prior = rough_depth.inverse_depth(
-                raw, warping.reduced(clip.flow), warping.size_within(pairs.size, (2 * FINE) ** 2)
+                raw, workspace.follow(clip.flow).reduced(), warping.size_within(pairs.size, (2 * FINE) ** 2)
             )
         return cls(pairs=pairs, weight=weight, prior=prior, reads_columns=reads_columns(clip), device=device)
 

@@ -240,9 +240,7 @@ def _chain_steps(
         valid = valid & smooth & warp.in_bounds(ends, *valid.shape)
         if reverse_image is not None:
             reverse_step, has_reverse = _sample(reverse_image, ends)
-            lengths = step.square().sum(-1) + reverse_step.square().sum(-1)
-            is_consistent = (step + reverse_step).square().sum(-1) < 0.01 * lengths + 0.5  # as in `warp.cycle`
-            valid &= ~has_reverse | is_consistent
+            valid &= ~has_reverse | warp.is_consistent(step, reverse_step)
         uv = torch.where(valid[..., None], ends, centers)
 
     values = torch.where(valid[..., None], uv - centers, 0.0)

@@ -12,6 +12,8 @@ from ....shared.geometry.nearest import nearest
 from ...cameras.geometry.triangulate import Triangulation
 from ...cameras.inputs.rough_depth import to_log
 from ...flow import warping
+from ...flow.grid import FlowGrid
+from ...flow.workspace import Workspace
 from .. import scores as depth_scores
 from ..views import Map, PosedFrames
 from . import bodies, correction, static
@@ -32,7 +34,7 @@ class AssembledDepth:
 
 
 def assemble_depth(
-    clip: AnnotatedClip, network_z: Float32[np.ndarray, "K H W"], triangulation: Triangulation
+    clip: AnnotatedClip, network_z: Float32[np.ndarray, "K H W"], triangulation: Triangulation, workspace: Workspace
 ) -> AssembledDepth:
     """Builds temporally consistent depth for all frames of a clip, from a network's depth in some of them.
 
@@ -45,7 +47,7 @@ def assemble_depth(
     frames = triangulation.frames
     grid = (triangulation.precision.shape[1], triangulation.precision.shape[2])
     size = clip.shape[1:]
-    views = PosedFrames.from_clip(clip)
+    views = PosedFrames.of(workspace.frames, clip.cameras)
 
     # Separate the static scene from the moving objects.
     ids = bodies.label_moving_objects(clip.motion)
@@ -79,7 +81,7 @@ def assemble_depth(
     for t in range(len(z)):  # in place, and a frame at a time: it fits the processor's cache
         z[t] = np.fmax(np.exp(z[t]), 0) * ~empty[t]
 
-    sigma = _propagate_sigma(np.maximum(corrected.sigma, contradiction), frames, clip)
+    sigma = _propagate_sigma(np.maximum(corrected.sigma, contradiction), frames, workspace.follow(clip.flow))
     sigma[warping.resized_mask(ids, grid) > 0] = correction.NETWORK_SIGMA
     return AssembledDepth(z=z, sigma=sigma, log_unit=-float(np.median(corrected.scales)), scores=scores)
 
@@ -134,14 +136,13 @@ def _fill_nans(values: Map, default: float) -> Map:
 
 
 def _propagate_sigma(
-    sigma: Float32[np.ndarray, "K h w"], frames: list[int], clip: AnnotatedClip
+    sigma: Float32[np.ndarray, "K h w"], frames: list[int], grid: FlowGrid
 ) -> Float32[np.ndarray, "T h w"]:
     """Propagates the standard deviation of log depth along the optical flow, from `frames` to all frames."""
-    assert clip.flow is not None
-    spread = np.full((len(clip.rgb), *sigma.shape[1:]), correction.NETWORK_SIGMA, np.float32)
+    spread = np.full((len(grid.frames.rgb), *sigma.shape[1:]), correction.NETWORK_SIGMA, np.float32)
     spread[frames] = sigma
 
-    flow = warping.reduced(warping.reduced(clip.flow), (sigma.shape[1], sigma.shape[2]))
-    for t, sides in warping.from_both_sides(flow, frames, sigma.shape[1:]):
+    size = sigma.shape[1], sigma.shape[2]
+    for t, sides in grid.reduced().reduced(size).from_both_sides(frames, size):
         spread[t] = sum(share * warping.nearest_values(spread[key], at) for key, share, at, _ in sides)
     return spread

@@ -6,17 +6,21 @@ Everything is ln z on the grid of the triangulation, for the frames that the net
 scene.
 """
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 
 import cv2
 import numpy as np
-from jaxtyping import Float32
+import torch
+from jaxtyping import Float32, Int
+from torch import Tensor
 
+from ....shared.geometry import filters
 from ....shared.geometry.solver import cauchy_weight, weighted_median
 from ...cameras.geometry.triangulate import ERROR_SHARE, Triangulation
 from ...flow import warping
-from ..views import Map, PosedFrames
+from ..views import PosedFrames
 from . import static
 
 NETWORK_SIGMA = 0.15
@@ -47,6 +51,8 @@ POOR_NETWORK = 0.2
 Every network errs as much in some regions.
 """
 
+Batch = Float32[Tensor, "B h w"]
+
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class CorrectedDepth:
@@ -76,12 +82,19 @@ def correct_by_triangulation(
     network_error = _measure_network_error(corrected, triangulation.inverse_depth, precision)
     # Flow has systematic errors too. So the better the network is, the more the frames must confirm a change.
     credit = 2 * network_error / POOR_NETWORK - 1
-    for k in np.flatnonzero(certainty).tolist():
-        change, sigma[k] = _fuse_with_triangulation(
-            corrected[k], triangulation.inverse_depth[k], precision[k], max(network_error, POOR_NETWORK)
-        )
-        gain = _measure_photometric_gain(corrected[k], change, frames[k], views)
-        corrected[k] += change * (credit + gain / CLEAR_GAIN).clip(0, 1)
+    triangulated = np.flatnonzero(certainty)
+    for batch in filters.batches(len(triangulated), math.prod(views.size), views.frames.device):
+        ks = triangulated[batch]
+        known, filled = map(views.upload, (corrected[ks], fill_with_median(corrected[ks])))
+        inverse_depth, trusted = map(views.upload, (triangulation.inverse_depth[ks], precision[ks]))
+        change, deviation = _fuse_with_triangulation(filled, inverse_depth, trusted, max(network_error, POOR_NETWORK))
+        costs = _measure_photometric_costs(torch.stack((known, known + change), 1), np.array(frames)[ks], views)
+
+        # The gain is the relative drop in photometric error that the change brings.
+        without_change, with_change = blur_by_depth(costs, filled, RADII[1]).unbind(1)
+        gain = (without_change - with_change) / (without_change + 1)
+        corrected[ks] += filters.download(change * (credit + gain / CLEAR_GAIN).clamp(0, 1))
+        sigma[ks] = filters.download(deviation)
     return CorrectedDepth(log_z=corrected, sigma=sigma, scales=scales)
 
 
@@ -135,12 +148,21 @@ def _solve_scales(
     # Measure the relative scale of each pair of overlapping frames.
     pair_weights = np.zeros((count, count))
     pair_offsets = np.zeros((count, count))
-    for k, other, pair in static.reproject_into_references(log_z + np.float32(clip_scale), frames, views):
-        overlap = pair.agreement.mean()
-        if overlap > 0.02:
-            pair_offsets[k, other] = weighted_median(pair.offset[::2, ::2], pair.agreement[::2, ::2])
-            growth = np.average(np.abs(pair.growth), weights=pair.agreement)
-            pair_weights[k, other] = overlap / (LINK_SIGMA + growth / 2) ** 2
+    references = static.choose_reference_frames(count)
+    for batch, pairs in static.reproject_into_references(log_z + np.float32(clip_scale), frames, views):
+        overlap, total_growth, offsets, agreements = map(
+            filters.download,
+            (
+                pairs.agreement.mean((2, 3)),
+                pairs.growth.abs_().mul_(pairs.agreement).mean((2, 3)),
+                pairs.offset[..., ::2, ::2],
+                pairs.agreement[..., ::2, ::2],
+            ),
+        )
+        for k, r in np.argwhere(overlap > 0.02):
+            pair = batch.start + k, references[r]
+            pair_offsets[pair] = weighted_median(offsets[k, r], agreements[k, r])
+            pair_weights[pair] = overlap[k, r] / (LINK_SIGMA + total_growth[k, r] / overlap[k, r] / 2) ** 2
 
     # Solve by iteratively reweighted least squares.
     pulls = pair_weights * pair_offsets
@@ -170,65 +192,67 @@ def _measure_network_error(log_z: static.Maps, inverse_depth: static.Maps, preci
     return float((np.mean(weight * error) + 1 / NETWORK_SIGMA) / (np.mean(weight) + NETWORK_SIGMA**-2))
 
 
-def _fuse_with_triangulation(log_z: Map, inverse_depth: Map, precision: Map, network_sigma: float) -> tuple[Map, Map]:
-    """Corrects local errors of a network's log depth map with triangulated depth, from coarse to fine.
+def _fuse_with_triangulation(
+    log_z: Batch, inverse_depth: Batch, precision: Batch, network_sigma: float
+) -> tuple[Batch, Batch]:
+    """Corrects local errors of a network's log depth maps, which have no holes, by triangulation from coarse to fine.
 
-    Returns the correction to add to `log_z`, and the standard deviation of the corrected map.
+    Returns the correction to add to `log_z`, and the standard deviation of the corrected maps.
     """
-    fused = log_z = np.nan_to_num(log_z, nan=np.nanmedian(log_z))
+    fused = log_z
     for radius in RADII:
-        z = np.exp(fused)
+        z = fused.exp()
 
         # Measure the ratio of the two inverse depths, whose noise is symmetric even without parallax.
         excess = inverse_depth * z - 1
         variance = z**2 / (precision + 1e-12)
 
         # Half the depth is as unlikely as twice the depth. Reflections, and flow that fails, seem infinitely far.
-        expected = variance + network_sigma**2 * (1 + excess).clip(min=0)
+        expected = variance + network_sigma**2 * (1 + excess).clamp(min=0)
         weight = cauchy_weight(excess**2 / expected, 1.5) / (variance + ERROR_SHARE**2)
 
         # Weigh the local mean of the measurements against a prior of no change.
-        total, support = blur_by_depth((weight * excess.clip(-1, 2), weight), fused, radius)
-        fused = fused - np.log1p((total / (support + network_sigma**-2)).clip(min=-0.8))
+        total, support = blur_by_depth(torch.stack((weight * excess.clamp(-1, 2), weight), 1), fused, radius).unbind(1)
+        fused = fused - (total / (support + network_sigma**-2)).clamp(min=-0.8).log1p()
 
-    unexplained = np.minimum((inverse_depth * np.exp(fused) - 1) ** 2, 1) * weight / (weight + NETWORK_SIGMA**-2)
-    return fused - log_z, np.sqrt(1 / (support + NETWORK_SIGMA**-2) + cv2.blur(unexplained, (3, 3)))
-
-
-def _measure_photometric_gain(log_z: Map, change: Map, t: int, views: PosedFrames) -> Map:
-    """Returns, per pixel, the relative drop in photometric error from adding `change` to the log depth of frame t.
-
-    The error is measured by reprojection into the neighboring frames.
-    """
-    candidates = [
-        cv2.resize(candidate, views.size[::-1], interpolation=cv2.INTER_NEAREST_EXACT)
-        for candidate in (log_z, log_z + change)
-    ]
-    costs = np.zeros((2, *views.size), np.float32)
-    for other in (t + sign * gap for gap in GAPS for sign in (-1, 1)):
-        if 0 <= other < len(views.rgb):
-            (before, z_before), (after, z_after) = (views.project(candidate, t, other) for candidate in candidates)
-            differences = np.stack([views.compare_colors(t, other, at) for at in (before, after)])
-            costs += np.minimum(differences, 2 * static.COLOR_NOISE) * np.isfinite(z_before + z_after)
-
-    coarse = tuple(cv2.resize(cost, log_z.shape[::-1], interpolation=cv2.INTER_AREA) for cost in costs)
-    without_change, with_change = blur_by_depth(coarse, np.nan_to_num(log_z, nan=np.nanmedian(log_z)), RADII[1])
-    return (without_change - with_change) / (without_change + 1)
+    unexplained = ((inverse_depth * fused.exp() - 1) ** 2).clamp(max=1) * weight / (weight + NETWORK_SIGMA**-2)
+    return fused - log_z, (1 / (support + NETWORK_SIGMA**-2) + filters.mean(unexplained, 3)).sqrt()
 
 
-def blur_by_depth(values: tuple[np.ndarray, ...], log_z: Map, radius: float) -> Float32[np.ndarray, "N h w"]:
-    """Blurs each map in `values` without crossing depth edges, using a bilateral grid that is guided by `log_z`.
+def _measure_photometric_costs(
+    candidates: Float32[Tensor, "B 2 h w"], frames: Int[np.ndarray, " B"], views: PosedFrames
+) -> Float32[Tensor, "B 2 h w"]:
+    """Returns the photometric errors of two log depth maps of each frame, in the nearby frames that see both."""
+    log_z = filters.resize(candidates.flatten(0, 1), views.size, cv2.INTER_NEAREST_EXACT).unflatten(0, (-1, 2))
+    own = frames[:, None]
+    costs = torch.zeros_like(log_z)
+    for others in (own + sign * gap for gap in GAPS for sign in (-1, 1)):
+        existing = others.clip(0, len(views.rgb) - 1)
+        uv, projected = views.project(log_z, own, existing)
+        errors = views.compare_colors(own, existing, uv).clamp_(max=2 * static.COLOR_NOISE)
+        errors = errors.add_(0 * projected.sum(1, keepdim=True)).nan_to_num_(0)  # NaN stays NaN
+        costs.addcmul_(errors, views.upload(others == existing)[..., None, None])
+    return filters.resize(costs.flatten(0, 1), candidates.shape[2:], cv2.INTER_AREA).view(candidates.shape)
+
+
+def fill_with_median(log_z: static.Maps) -> static.Maps:
+    """Returns log depth maps whose holes have the median of their map."""
+    return np.stack([np.nan_to_num(depth_map, nan=np.nanmedian(depth_map)) for depth_map in log_z])
+
+
+def blur_by_depth(values: Float32[Tensor, "B N h w"], log_z: Batch, radius: float) -> Float32[Tensor, "B N h w"]:
+    """Blurs N maps of each frame without crossing depth edges, using a bilateral grid that is guided by `log_z`.
 
     `radius` is a share of the long side.
     """
-    side = 2 * round(radius * max(log_z.shape)) + 1
-    low, high = np.percentile(log_z[::2, ::2], (1, 99))
-    level = (log_z.clip(low, high) - low) / LOG_Z_BIN
+    side = 2 * round(radius * max(log_z.shape[1:])) + 1
+    sample = log_z[:, ::2, ::2].flatten(1)
+    low, high = (sample.quantile(share, 1)[:, None, None] for share in (0.01, 0.99))
+    level = ((log_z.clamp(low, high) - low) / LOG_Z_BIN)[:, None]
 
-    # The extra, last channel sums the weights.
-    totals = np.zeros((len(values) + 1, *log_z.shape), np.float32)
+    values = torch.cat((values, torch.ones_like(level)), 1)  # the last channel sums the weights
+    totals = torch.zeros_like(values)
     for layer in range(int(level.max()) + 2):
-        share = np.maximum(1 - np.abs(level - layer), 0).astype(np.float32)
-        for total, channel in zip(totals, (*values, 1)):
-            total += share * cv2.blur(cv2.blur(channel * share, (side, side)), (side, side))
-    return totals[:-1] / totals[-1].clip(min=1e-9)
+        share = (1 - (level - layer).abs()).clamp(min=0)
+        totals.addcmul_(share, filters.mean(filters.mean(values * share, side), side))
+    return totals[:, :-1] / totals[:, -1:].clamp(min=1e-9)

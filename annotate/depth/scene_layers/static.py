@@ -4,18 +4,20 @@ Depth is ln z, NaN where it is not known. The surface is fitted on a coarse grid
 that it keeps the network's detail.
 """
 
+import math
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
-from itertools import product
+from dataclasses import dataclass, replace
 
 import cv2
 import numpy as np
+import torch
 from jaxtyping import Bool, Float32
+from torch import Tensor
 
+from ....shared.geometry import filters
 from ....shared.geometry.nearest import nearest
-from ....shared.geometry.solver import cauchy_weight
 from ...cameras.geometry.keyframes import pick_evenly
-from ...flow import warping
+from ...flow import photometric, warping
 from ..views import Map, PosedFrames, resize_depth
 from .trust import MAX_FLICKER, estimate_noise_sigma
 
@@ -40,18 +42,18 @@ Maps = Float32[np.ndarray, "K h w"]
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Reprojection:
-    """The depth and color differences that result from projecting one frame's points into another frame.
+class Differences:
+    """The differences of depth and color that result from projecting B frames into each of R reference frames.
 
-    All maps are 0 at points that have no depth, or that fall outside the other frame.
+    All maps are 0 at points that have no depth, or that fall outside the reference frame.
     """
 
-    growth: Map
-    """The points' ln z in the other camera, minus that in their own."""
-    offset: Map
-    """The other frame's own ln z, minus that of the projected points."""
-    agreement: Map
-    """The photometric consistency of the points in the two frames, from 0 to 1."""
+    growth: Float32[Tensor, "B R h w"]
+    """The points' ln z in the reference camera, minus that in their own."""
+    offset: Float32[Tensor, "B R h w"]
+    """The reference frame's own ln z, minus that of the projected points."""
+    agreement: Float32[Tensor, "B R h w"]
+    """The photometric consistency of the points in the two frames, from 0 to 1. It is 0 within the same frame."""
 
 
 def choose_reference_frames(count: int, most: int = MAX_REFERENCE_FRAMES) -> list[int]:
@@ -61,20 +63,25 @@ def choose_reference_frames(count: int, most: int = MAX_REFERENCE_FRAMES) -> lis
 
 def reproject_into_references(
     log_z: Maps, frames: Sequence[int], views: PosedFrames
-) -> Iterator[tuple[int, int, Reprojection]]:
-    """Projects each log depth map into a few evenly spaced reference frames, and compares depth and color there.
+) -> Iterator[tuple[slice, Differences]]:
+    """Projects each log depth map into the frames of `choose_reference_frames`, and compares depth and color there.
 
-    Yields (index of the map, index of the reference, differences). Both indices refer to `frames`.
+    Yields batches of maps, as slices of `frames`, with their differences.
     """
-    for k, other in product(range(len(frames)), choose_reference_frames(len(frames))):
-        if k != other:
-            at, expected = views.project(log_z[k], frames[k], frames[other])
-            offset = warping.nearest_values(log_z[other], at) - expected
-            agreement = _photometric_consistency(views, frames[k], frames[other], at) * np.isfinite(offset)
-            growth = expected - log_z[k]
-            for values in (growth, offset):
-                cv2.patchNaNs(values, 0)  # five times as fast as NumPy
-            yield k, other, Reprojection(growth=growth, offset=offset, agreement=agreement)
+    references = np.array(choose_reference_frames(len(frames)))
+    others = np.array(frames)[references]
+    maps = views.upload(log_z)
+    for batch in filters.batches(len(frames), len(references) * math.prod(views.size), maps.device):
+        own = np.array(frames)[batch, None]
+        uv, expected = views.project(maps[batch, None], own, others)
+        indices = np.broadcast_to(references, expected.shape[:2])
+        offset = filters.sample(maps[..., None], indices, uv, nearest=True)[..., 0].sub_(expected)
+
+        agreement = photometric.color_consistency(views.compare_colors(own, others, uv), COLOR_NOISE)
+        agreement = agreement.mul_(views.upload(own != others)[..., None, None]).add_(0 * offset)  # NaN stays NaN
+        growth = expected.sub_(maps[batch, None])
+        growth, offset, agreement = (values.nan_to_num_(0) for values in (growth, offset, agreement))
+        yield batch, Differences(growth=growth, offset=offset, agreement=agreement)
 
 
 def fuse_depth_maps(log_z: Maps, frames: Sequence[int], views: PosedFrames) -> tuple[Maps, float]:
@@ -83,20 +90,30 @@ def fuse_depth_maps(log_z: Maps, frames: Sequence[int], views: PosedFrames) -> t
     Returns the averaged maps, and the standard deviation of the flicker. A depth that differs by far more than the
     flicker belongs to another surface, such as a hand outside its mask, and is ignored.
     """
-    pairs = list(reproject_into_references(log_z, frames, views))
-    offsets = np.concatenate([[], *(pair.offset[pair.agreement > 0.5][::7] for *_, pair in pairs)])
-    flicker = estimate_noise_sigma(offsets / np.sqrt(2)) if len(offsets) else MAX_FLICKER
+    compared = list(reproject_into_references(log_z, frames, views))
+    flicker = _measure_flicker([pairs for _, pairs in compared])
     tolerance = min(OUTLIER_SIGMAS * flicker, 2 * SAME_SURFACE)
 
-    total = np.zeros_like(log_z)
-    weights = np.full_like(log_z, 0.01)
-    weights[choose_reference_frames(len(frames))] = 1
-    for k, _, pair in pairs:
+    own_weights = np.full((len(frames), 1, 1), 0.01)
+    own_weights[choose_reference_frames(len(frames))] = 1
+    changes = []
+    for batch, pairs in compared:
         # A network is less sure of a point the farther it is, so frames that are farther from it count less.
-        weight = pair.agreement**2 * np.exp(-((pair.offset / tolerance) ** 2) / 2 - 4 * pair.growth.clip(0))
-        weights[k] += weight
-        total[k] += weight * pair.offset * np.exp(np.minimum(pair.growth, 0))
-    return log_z + total / weights, flicker
+        exponent = (pairs.offset / tolerance).square_().mul_(-0.5).sub_(pairs.growth.clamp(min=0), alpha=4)
+        weight = exponent.clamp_(min=-50).exp_().mul_(pairs.agreement.square())  # denormal numbers are slow
+        total = (pairs.growth.clamp(max=0).exp_().mul_(pairs.offset) * weight).sum(1)
+        changes.append(total / (weight.sum(1) + views.upload(own_weights[batch])))
+    return log_z + filters.download(torch.cat(changes)), flicker
+
+
+def _measure_flicker(compared: list[Differences]) -> float:
+    """Estimates the standard deviation of a depth map's flicker, from every seventh point whose colors agree."""
+    offsets = [np.empty(0)]
+    for pairs in compared:
+        offset, agreement = (filters.download(maps.flatten(0, 1)) for maps in (pairs.offset, pairs.agreement))
+        offsets += [values[agrees][::7] for values, agrees in zip(offset, agreement > 0.5)]
+    offsets = np.concatenate(offsets)
+    return estimate_noise_sigma(offsets / np.sqrt(2)) if len(offsets) else MAX_FLICKER
 
 
 def propagate_depth(
@@ -109,7 +126,8 @@ def propagate_depth(
     """
     size = views.size
     small = warping.shrink_by_integer(views.size, NUM_PIXELS)
-    views = views.resize(small)
+    # What is warped depends on the holes that the last warp has left, so a GPU would be waited for in every frame.
+    views = replace(views.resize(small), frames=views.frames.on_cpu())
     reduced = np.stack([resize_depth(depth_map, small) for depth_map in log_z])
 
     for t, needs_depth in enumerate(warping.resized_mask(wanted, small)):
@@ -123,13 +141,13 @@ def propagate_depth(
             warped = _interpolate_depth(reduced[sides], frames[after - 1 :], t, views)
         else:  # a plug-in's network need not see the first and the last frame
             sides = [min(after, len(frames) - 1)]
-            warped = views.warp(reduced[sides[0]], frames[sides[0]], t)
+            warped = _warp(reduced[sides[0]], frames[sides[0]], t, views)
 
         # Fill the holes from other maps, the nearest in time first.
         others = (k for k in choose_reference_frames(len(frames), MAX_SOURCES) if k not in sides)
         for k in sorted(others, key=lambda k: abs(frames[k] - t)):
             if np.mean(np.isnan(warped) & needs_depth) > 0.002:
-                warped = np.where(np.isnan(warped), views.warp(reduced[k], frames[k], t), warped)
+                warped = np.where(np.isnan(warped), _warp(reduced[k], frames[k], t, views), warped)
 
         warped = resize_depth(warped, size)
         if has_own_map:
@@ -144,14 +162,13 @@ def _interpolate_depth(log_z: Float32[np.ndarray, "2 H W"], frames: Sequence[int
 
     Where the two show different surfaces, photometric consistency chooses between them.
     """
-    first, last = (views.warp(depth_map, source, t) for depth_map, source in zip(log_z, frames))
+    first, last = (_warp(depth_map, source, t, views) for depth_map, source in zip(log_z, frames))
     logits = np.full(views.size, np.log((t - frames[0]) / (frames[1] - t)), np.float32)
 
     conflict = np.nan_to_num((last - first) / SAME_SURFACE) ** 2
     if (conflict > 1).any():
         early, late = (
-            _photometric_consistency(views, t, source, views.project(depth_map, t, source)[0])
-            for depth_map, source in zip((first, last), frames)
+            _photometric_consistency(depth_map, t, source, views) for depth_map, source in zip((first, last), frames)
         )
         logits += conflict / (1 + conflict) * cv2.blur(np.log(late / early), (WINDOW_PX, WINDOW_PX))
 
@@ -167,6 +184,11 @@ def _log_feather_weight(log_z: Map) -> Map:
     return np.log((2 * cv2.blur(np.isfinite(log_z).astype(np.float32), (side, side)) - 1).clip(0.01))
 
 
-def _photometric_consistency(views: PosedFrames, t: int, other: int, at: warping.Coordinates) -> Map:
-    """Returns how well the window around each pixel of frame t matches frame `other` at `at`, from 0 to 1."""
-    return cauchy_weight(cv2.blur(views.compare_colors(t, other, at), (3, 3)) ** 2, COLOR_NOISE)
+def _warp(log_z: Map, t: int, other: int, views: PosedFrames) -> Map:
+    return views.warp(views.upload(log_z)[None], t, other)[0].numpy()
+
+
+def _photometric_consistency(log_z: Map, t: int, other: int, views: PosedFrames) -> Map:
+    """Returns how well the window around each pixel of frame t matches frame `other` at this depth, from 0 to 1."""
+    uv, _ = views.project(views.upload(log_z), t, other)
+    return photometric.color_consistency(views.compare_colors(t, other, uv), COLOR_NOISE).numpy()

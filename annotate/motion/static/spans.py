@@ -11,6 +11,7 @@ from jaxtyping import Bool, Float32
 
 from ....shared.clip import AnnotatedClip, Flow
 from ...flow import warping
+from ...flow.grid import FlowGrid
 from ..neighbors import FlowTracker, NeighborFrames
 from ..verify import MIN_CONTRAST, measure_contrast
 
@@ -61,18 +62,17 @@ class Span:
         return ends[0, 0, 0].movedim(0, -1).numpy() - self.pixels
 
 
-def divide(clip: AnnotatedClip, flow: Flow) -> list[Span]:
+def divide(clip: AnnotatedClip, grid: FlowGrid) -> list[Span]:
     """Divides a clip into spans that have enough flow to measure, even if its camera is slow or its frames repeat."""
     assert clip.cameras is not None
-    flow_size = flow.forward.shape[1:3]
-    size = warping.shrink_by_integer(flow_size, NUM_PIXELS)
-    flow = warping.reduced(flow, size)
+    size = warping.shrink_by_integer(grid.size, NUM_PIXELS)
+    flow = grid.reduced(size).flow
     tracker = FlowTracker(flow, clip.cameras, clip.shape[1:])
     pixels = np.dstack(warping.pixel_grid(size))
 
     spans = []
     for first, last in _choose_ends(flow):
-        contrast = measure_contrast(warping.resized(clip.rgb[first : first + 1], flow_size)[0])
+        contrast = measure_contrast(grid.rgb[first])
         is_textured = cv2.resize(cv2.blur(contrast, (5, 5)), size[::-1]) > MIN_CONTRAST
         geometry = tracker.neighbors([first], (last - first,)).later()
         spans.append(Span(first=first, last=last, is_textured=is_textured, pixels=pixels, geometry=geometry))

@@ -4,9 +4,10 @@ import cv2
 import numpy as np
 from jaxtyping import Bool
 
-from ....shared.clip import AnnotatedClip, Flow, Instances
+from ....shared.clip import AnnotatedClip, Instances
 from ...cameras import flags
 from ...flow import warping
+from ...flow.grid import FlowGrid
 from ...instances.classes import LIVING
 from ..voting import Maps
 from . import followed, living, parallax, spans
@@ -16,7 +17,7 @@ Masks = Bool[np.ndarray, "T H W"]
 
 def find_unconfirmed(
     clip: AnnotatedClip,
-    flow: Flow,
+    flow: FlowGrid,
     nearness: Maps,
     instances: Instances | None,
     *,

@@ -8,6 +8,7 @@ import numpy as np
 from ....annotate.depth import align
 from ....annotate.flow import warping
 from ....annotate.flow.dis import Dis
+from ....annotate.flow.workspace import Workspace
 from ....annotate.labels import Inputs
 from ....annotate.motion.options import Motion
 from ....annotate.motion.scene_flow import find_scene_flow
@@ -54,7 +55,7 @@ def _measure_confidence(clip: AnnotatedClip) -> Depth:
     if clip.motion is None:
         clip = clip.with_(motion=MotionLabels.of_masks(np.zeros(clip.shape, bool), "none"))
     assert clip.depth and clip.motion  # noqa: PT018
-    depth, triangulation, _ = align.judge(clip, clip.depth, Dis().load())
+    depth, triangulation, _ = align.judge(clip, clip.depth, Workspace(clip.rgb, Dis().load()))
     if clip.depth.confidence is None:
         return depth
 

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from tests.support import scene
-from tests.support.labeling import bare, label
+from tests.support.labeling import bare, label, workspace
 from worldreel.annotate.cameras.geometry.triangulate import Triangulation
 from worldreel.annotate.cameras.inputs.rough_depth import to_log
 from worldreel.annotate.datasets.importing import estimates
@@ -15,6 +15,7 @@ from worldreel.annotate.depth import sky
 from worldreel.annotate.depth.scene_layers import bodies, correction, distance
 from worldreel.annotate.depth.scene_layers.trust import MAX_FLICKER
 from worldreel.annotate.depth.views import PosedFrames
+from worldreel.annotate.flow.frames import ClipFrames
 from worldreel.shared.clip import AnnotatedClip, Cameras, Flow, Instances, Motion, RawDepth
 from worldreel.shared.config.store import Store
 from worldreel.shared.labels.weights import LabelWeights
@@ -190,7 +191,7 @@ def test_triangulation_corrects_depth_in_textured_regions_but_not_in_textureless
     )
 
     (log_z,) = correction.correct_by_triangulation(
-        np.zeros_like(waves), [0], triangulation, PosedFrames.from_clip(clip)
+        np.zeros_like(waves), [0], triangulation, PosedFrames.of(ClipFrames(clip.rgb), clip.cameras)
     ).log_z
 
     assert np.abs(log_z - waves[0])[:12].mean() < 0.05
@@ -199,8 +200,8 @@ def test_triangulation_corrects_depth_in_textured_regions_but_not_in_textureless
 
 def test_warped_depth_matches_the_depth_of_the_target_camera_without_cracks() -> None:
     truth = scene.clip("dolly", frames=FRAMES, height=HEIGHT, width=WIDTH, focal=FOCAL)
-    views = PosedFrames(rgb=truth.rgb, world_from_cam=truth.cameras.world_from_cam, intrinsics=truth.cameras.intrinsics)
-    warped = views.warp(to_log(truth.depth.z[0]), 0, 16)
+    views = PosedFrames.of(ClipFrames(truth.rgb), truth.cameras)
+    (warped,) = views.warp(views.upload(to_log(truth.depth.z[:1])), 0, 16).numpy()
     expected = np.log(truth.depth.z[16])
     assert np.isfinite(warped).mean() > 0.95  # the scene grows, and would be full of cracks
     assert np.nanmedian(np.abs(warped - expected)) < 0.003
@@ -231,7 +232,7 @@ def make_clip_with_plain_top(
 )
 def test_plain_top_region_is_sky_only_if_it_is_far(color: tuple[int, int, int], z: float, is_sky: bool) -> None:
     clip, top = make_clip_with_plain_top(color, z)
-    assert np.mean(sky.find_sky(clip).mask == (top & is_sky)) > 0.99
+    assert np.mean(sky.find_sky(clip, workspace(clip)).mask == (top & is_sky)) > 0.99
 
 
 def test_sky_marked_by_the_depth_network_is_never_dynamic_and_has_no_depth() -> None:
@@ -246,7 +247,7 @@ def test_sky_mask_excludes_object_instances() -> None:
     clip, top = make_clip_with_plain_top((110, 160, 220), 20)
     shirt = top & (np.arange(WIDTH) < 20)
     instances = Instances(ids=shirt.astype(np.int32), source="drawn")
-    assert not sky.find_sky(clip.with_(instances=instances)).mask[shirt].any()
+    assert not sky.find_sky(clip.with_(instances=instances), workspace(clip)).mask[shirt].any()
 
 
 @pytest.mark.parametrize(

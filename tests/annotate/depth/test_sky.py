@@ -7,8 +7,10 @@ import numpy as np
 import pytest
 
 from tests.support import scene
+from tests.support.labeling import workspace
 from worldreel.annotate.datasets.synthetic.raycast import poses
-from worldreel.annotate.depth.sky import Sky, find_sky
+from worldreel.annotate.depth import sky as sky_module
+from worldreel.annotate.depth.sky import Sky
 from worldreel.annotate.instances.segmenter import Masks, Segment
 from worldreel.shared.clip import AnnotatedClip, Cameras, Flow, Instances, RawDepth
 
@@ -26,6 +28,10 @@ DOME_M = 12 * np.exp(np.minimum(ROWS, HORIZON) / 80)
 """The depth that ZoeDepth gives a sky: that of a ceiling, which ends at 20 m."""
 STREET_M = np.where(ABOVE, DOME_M, GROUND_M.clip(10, 20))
 CLOUDS = np.where(25 + 5 * np.sin(COLUMNS / 9) < ROWS, -50, 0)[..., None]
+
+
+def find_sky(clip: AnnotatedClip, *options) -> Sky:
+    return sky_module.find_sky(clip, workspace(clip), *options)
 
 
 def painted(color: tuple[int, int, int], noise: float = 0.0) -> np.ndarray:

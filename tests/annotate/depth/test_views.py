@@ -1,25 +1,36 @@
-"""Projection between the cameras of a clip."""
-
-import tracemalloc
+"""Projection between the cameras of a clip, against a scene whose truth uses none of our geometry."""
 
 import numpy as np
 
+from tests.support import scene
+from worldreel.annotate.cameras.inputs.rough_depth import to_log
 from worldreel.annotate.depth.views import PosedFrames
+from worldreel.annotate.flow.frames import ClipFrames
 
 
-def test_projecting_between_frames_does_not_hold_memory_quadratic_in_the_frame_count() -> None:
-    count = 200
-    frames = PosedFrames(
-        rgb=np.zeros((count, 2, 2, 3), np.uint8),
-        world_from_cam=np.tile(np.eye(4), (count, 1, 1)),
-        intrinsics=np.ones((count, 4)),
-    )
+def test_static_pixels_land_where_the_true_flow_ends_and_those_out_of_view_are_marked() -> None:
+    truth = scene.clip("orbit", frames=5, height=48, width=72, focal=60.0)
+    views = PosedFrames.of(ClipFrames(truth.rgb), truth.cameras)
+    frames = np.arange(4)
 
-    tracemalloc.start()
-    for t in range(count):
-        frames.project(np.zeros((2, 2), np.float32), t, 0)
-    held_bytes, _ = tracemalloc.get_traced_memory()
-    tracemalloc.stop()
+    uv, log_z = views.project(views.upload(to_log(truth.depth.z[:4])), frames, frames + 1)
 
-    all_pairs_bytes = count * count * 2 * 9 * 4
-    assert held_bytes < 0.6 * all_pairs_bytes
+    ends = np.indices((72, 48)).T + truth.flow.forward
+    is_static = ~truth.motion.dynamic[:4] & truth.depth.valid[:4]
+    is_inside = ((ends > -0.5) & (ends < (71.5, 47.5))).all(-1)
+    uv = uv.movedim(1, -1).numpy()
+    assert (is_static & ~is_inside).any()
+    np.testing.assert_allclose(uv[is_static], (ends * is_inside[..., None])[is_static], atol=1e-3)
+    assert (np.isnan(log_z.numpy()) != is_inside)[is_static].all()
+
+
+def test_a_point_behind_the_other_camera_is_out_of_view() -> None:
+    poses = np.tile(np.eye(4), (2, 1, 1))
+    poses[1, 2, 3] = 3
+    frames = ClipFrames(np.zeros((2, 3, 3, 3), np.uint8))
+    views = PosedFrames(frames=frames, size=(3, 3), world_from_cam=poses, intrinsics=np.tile((9, 9, 1.5, 1.5), (2, 1)))
+    log_z = views.upload(np.log([2.0, 3.0, 5.0])[:, None, None] * np.ones((3, 3)))
+
+    _, projected = views.project(log_z, 0, 1)
+
+    np.testing.assert_allclose(projected[:, 1, 1].exp(), (np.nan, np.nan, 2), rtol=1e-5)

@@ -15,6 +15,7 @@ import numpy as np
 import pytest
 
 from tests.support import labeling, scene
+from tests.support.labeling import workspace
 from worldreel.annotate import drivers
 from worldreel.annotate.annotator import CHAINING_VERSION
 from worldreel.annotate.depth.sky import find_sky
@@ -398,7 +399,8 @@ def test_models_sky_does_not_cover_an_object():
         z=truth.depth.z, valid=truth.depth.valid, metric=False, source="made", sky=np.ones(truth.shape, bool)
     )
 
-    mask, _ = find_sky(truth.with_(raw_depth=depth, instances=Instances(ids=ids, classes=["bird"], source="made")))
+    clip = truth.with_(raw_depth=depth, instances=Instances(ids=ids, classes=["bird"], source="made"))
+    mask, _ = find_sky(clip, workspace(clip))
 
     np.testing.assert_array_equal(mask, ids == 0)
 

@@ -7,8 +7,8 @@ import pytest
 from tests.support import scene
 from worldreel.annotate.annotator import FlowModel
 from worldreel.annotate.flow.dis import Dis, GrayscaleDis
-from worldreel.annotate.flow.pairs import PairFlows
 from worldreel.annotate.flow.retrying import RetryingFlow
+from worldreel.annotate.flow.workspace import Workspace
 from worldreel.shared.errors import InputError
 
 
@@ -50,7 +50,7 @@ def test_chained_flow_tracks_a_repeating_texture_where_direct_flow_fails() -> No
     pair = np.array([[0, 4]])
 
     assert np.median(Dis().load()(rgb, pair).flow[..., 0]) < 1
-    chained = PairFlows(rgb, Dis().load()).get(pair)
+    chained = Workspace(rgb, Dis().load()).pairs.get(pair)
     assert abs(np.median(chained[..., 0]) - 12) < 0.5
 
 
@@ -105,7 +105,7 @@ def test_dis_options_also_apply_to_the_flow_between_distant_frames() -> None:
 
     flows = []
     for options in (Dis(), Dis(finest_scale=1, refinements=0)):
-        pairs = PairFlows(clip.rgb, RetryingFlow(options.load()))
+        pairs = Workspace(clip.rgb, RetryingFlow(options.load())).pairs
         pairs.remember(clip.flow)
         flows.append(pairs.get(np.array([[0, 4]])))
 

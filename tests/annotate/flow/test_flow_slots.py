@@ -5,8 +5,8 @@ import numpy as np
 from tests.support import scene
 from worldreel.annotate.annotator import PairFlow
 from worldreel.annotate.flow.dis import Dis
-from worldreel.annotate.flow.pairs import PairFlows
 from worldreel.annotate.flow.stage import compute_flow
+from worldreel.annotate.flow.workspace import Workspace
 from worldreel.shared.clip import AnnotatedClip
 
 
@@ -84,10 +84,10 @@ def test_dis_flow_stage_accepts_a_single_frame() -> None:
 def test_flow_labels_share_memory_with_the_flow_cache_and_are_computed_once() -> None:
     model = FrameNumberFlow()
     clip = clip_of(9)
-    pairs = PairFlows(clip.rgb, model)
+    workspace = Workspace(clip.rgb, model)
 
-    labeled = compute_flow(clip, pairs)
+    labeled = compute_flow(clip, workspace)
     labeled.flow.forward[3] += 100
 
-    assert pairs.get(np.array([(3, 4)]))[0, 0, 0].tolist() == [107, 107]
+    assert workspace.pairs.get(np.array([(3, 4)]))[0, 0, 0].tolist() == [107, 107]
     assert model.calls == 1

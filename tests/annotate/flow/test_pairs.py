@@ -16,8 +16,7 @@ from worldreel.annotate.cameras.geometry import keyframes
 from worldreel.annotate.cameras.geometry.bundle import Problem
 from worldreel.annotate.datasets.importing.flows import UNKNOWN_FLOW_PX
 from worldreel.annotate.flow import stage as flow_stage
-from worldreel.annotate.flow import warping
-from worldreel.annotate.flow.pairs import PairFlows
+from worldreel.annotate.flow.workspace import Workspace
 from worldreel.shared.clip import AnnotatedClip, Cameras, Flow
 from worldreel.shared.geometry import warp
 
@@ -54,7 +53,7 @@ def exact(first: int, last: int) -> np.ndarray:
 
 def measure(model: Model, first: int, last: int) -> tuple[np.ndarray, np.ndarray]:
     """Returns the refined flow at `POINTS` and its confidence, as camera estimation gets them."""
-    flow, confidence, _ = PairFlows(sliding(), model).at_most(384).at_points(np.array([(first, last)]), POINTS)
+    flow, confidence, _ = Workspace(sliding(), model).at_most(384).at_points(np.array([(first, last)]), POINTS)
     return flow[0].numpy(), confidence[0].numpy()
 
 
@@ -65,7 +64,7 @@ def test_refinement_keeps_exact_flow_accurate_in_noisy_frames(gap: int) -> None:
     noise = np.random.default_rng(0).normal(0, 4, scene.clip.rgb.shape)
     rgb = (scene.clip.rgb + noise).clip(0, 255).astype(np.uint8)
 
-    (refined,) = PairFlows(rgb, Model(scene.flow)).at_most(384).get(np.array([(0, gap)]))
+    (refined,) = Workspace(rgb, Model(scene.flow)).at_most(384).get(np.array([(0, gap)]))
 
     errors = np.linalg.norm(refined - scene.flow(0, gap), axis=-1)[scene.visible(0, gap)]
     assert np.quantile(errors, 0.85) < 0.005 * gap  # a chain mixes two surfaces at their boundary
@@ -77,7 +76,7 @@ def test_refinement_keeps_flow_cycle_consistent_when_the_appearance_changes() ->
     rgb[4] = rgb[4, ::-1]
     model = Model(lambda i, j: exact(i, j) + np.array((0.03, 0)))
 
-    forward, backward = torch.from_numpy(PairFlows(rgb, model).get(np.array([(0, 4), (4, 0)])))
+    forward, backward = torch.from_numpy(Workspace(rgb, model).pairs.get(np.array([(0, 4), (4, 0)])))
 
     assert warp.cycle_ok(forward[None], backward[None])[0, :, :80].float().mean() > 0.9
 
@@ -87,7 +86,7 @@ def test_imprecise_flow_is_refined_for_geometry_but_stored_unchanged() -> None:
     flow, confidence = measure(model, 0, 1)
     assert np.abs(flow - exact(0, 1)).mean() < 0.05
     assert confidence.min() > 0.8
-    assert (PairFlows(sliding(), model).get(np.array([(0, 1)])) == np.float32((2.4, 0.3))).all()
+    assert (Workspace(sliding(), model).pairs.get(np.array([(0, 1)])) == np.float32((2.4, 0.3))).all()
 
 
 @pytest.mark.parametrize("pair", [(0, 1), (2, 0)])
@@ -98,7 +97,7 @@ def test_cycle_consistent_but_wrong_flow_gets_low_confidence(pair: tuple[int, in
 
 @pytest.mark.parametrize(("pair", "is_trusted"), [((0, 2), True), ((1, 4), False), ((3, 2), False), ((4, 0), False)])
 def test_chained_flow_has_the_uncertainty_of_its_worst_step(pair: tuple[int, int], is_trusted: bool) -> None:
-    pairs = PairFlows(sliding(), Model(exact, uncertainty=lambda t: 3 * (t == 2))).at_most(384)
+    pairs = Workspace(sliding(), Model(exact, uncertainty=lambda t: 3 * (t == 2))).at_most(384)
     assert pairs.at_points(np.array([pair]), POINTS)[1].median() > 0.9
     assert np.allclose(pairs.uncertainty_at(np.array([pair]), POINTS), 0 if is_trusted else 3)
 
@@ -110,7 +109,7 @@ def test_flow_that_is_marked_as_missing_has_no_confidence() -> None:
 @pytest.mark.parametrize("intrinsics", [None, np.array((80.0, 80.0, 48.0, 32.0))])
 def test_bundle_adjustment_downweights_flow_with_above_median_uncertainty(intrinsics: np.ndarray | None) -> None:
     def make(uncertainty: Callable[[int], object] | None) -> Problem:
-        pairs = PairFlows(sliding(), Model(exact, uncertainty)).at_most(384)
+        pairs = Workspace(sliding(), Model(exact, uncertainty)).at_most(384)
         return keyframes.make_problem(pairs, [0, 1, 2, 3], np.array([(0, 1), (1, 2), (2, 3)]), 12, intrinsics)
 
     plain = make(None)
@@ -147,21 +146,23 @@ def test_motion_segmentation_gets_refined_flow_that_recovers_an_object_the_netwo
 def test_flow_from_a_dataset_is_not_refined_for_motion_segmentation() -> None:
     clip, model = with_lost_object()
     dataset_flow = replace(clip.flow, source="dataset")
-    assert flow_stage.refined_flow(clip.with_(flow=dataset_flow), model, 384) is dataset_flow
+    assert Workspace(clip.rgb, model).follow_refined(dataset_flow, 384).flow is dataset_flow
 
 
 @pytest.mark.parametrize(("error_px", "left_px"), [(0.0, 1e-4), (0.3, 0.2)])
 def test_refinement_removes_the_drift_of_chained_flow_in_large_frames(error_px: float, left_px: float) -> None:
     rgb = np.tile(sliding(), (1, 1, 8, 1))[:, :63, :-1]
     model = Model(lambda first, last: exact(first, last) + error_px)
-    (refined,) = PairFlows(rgb, model).get(np.array([(0, 4)]))
+    (refined,) = Workspace(rgb, model).pairs.get(np.array([(0, 4)]))
     assert np.abs(refined - exact(0, 4))[8:-8, 16:-16].mean() < left_px
 
 
 def test_downsampled_refined_flow_is_cached_between_stages() -> None:
     clip, model = with_lost_object()
-    pairs = PairFlows.of(clip.rgb, model)
-    first, second = (warping.reduced(flow_stage.refined_flow(clip, pairs, 384), (16, 24)) for _ in range(2))
+    workspace = Workspace(clip.rgb, model)
+    first, second = (
+        Workspace.of(clip.rgb, workspace).follow_refined(clip.flow, 384).reduced((16, 24)) for _ in range(2)
+    )
     assert first is second
 
 
@@ -173,9 +174,9 @@ def test_flow_labels_are_views_of_the_models_answer_or_of_the_cache() -> None:
         return answer
 
     model.source = "network"
-    pairs = PairFlows(rgb, model)
+    pairs = Workspace(rgb, model).pairs
     flow, longer = pairs.with_stride(1), pairs.with_stride(2)
 
-    assert np.shares_memory(longer.backward, pairs._field((2, 0)))
+    assert np.shares_memory(longer.backward, pairs._fields[2, 0])
     assert np.shares_memory(flow.forward, answer.flow)
     assert np.shares_memory(flow.uncertainty, answer.uncertainty)

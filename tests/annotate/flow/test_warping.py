@@ -1,11 +1,16 @@
 """Tracks that are followed on a small grid."""
 
-import weakref
-
 import numpy as np
 
 from worldreel.annotate.flow import warping
+from worldreel.annotate.flow.frames import ClipFrames
+from worldreel.annotate.flow.grid import FlowGrid
 from worldreel.shared.clip import Flow
+
+
+def follow(forward: np.ndarray, backward: np.ndarray) -> FlowGrid:
+    frames = ClipFrames(np.zeros((len(forward) + 1, *forward.shape[1:3], 3), np.uint8))
+    return FlowGrid(frames, Flow(forward=forward, backward=backward, source="test"))
 
 
 def test_warp_from_downsampled_flow_matches_the_full_resolution_warp() -> None:
@@ -17,9 +22,9 @@ def test_warp_from_downsampled_flow_matches_the_full_resolution_warp() -> None:
     forward = 0.01 * offsets + pan
     backward = (offsets - pan) / 1.01 - offsets
 
-    small = warping.reduced(Flow(forward=np.stack([forward] * 2), backward=np.stack([backward] * 2), source="zoom"))
-    assert small.forward.shape[1:3] == (121, 186)
-    ((t, sides),) = warping.from_both_sides(small, [0, 2], size)
+    small = follow(np.stack([forward] * 2), np.stack([backward] * 2)).reduced()
+    assert small.size == small.rgb.shape[1:3] == (121, 186)
+    ((t, sides),) = small.from_both_sides([0, 2], size)
 
     assert t == 1
     for (_, _, at, trust), step in zip(sides, (backward, forward), strict=True):
@@ -32,25 +37,10 @@ def test_a_track_stays_unreliable_after_one_inconsistent_step() -> None:
     backward = np.zeros((2, 16, 16, 2), np.float32)
     forward = backward.copy()
     forward[0] = 3  # the backward flow of the first step does not undo this
-    flow = Flow(forward=forward, backward=backward, source="test")
+    flow = follow(forward, backward)
 
-    [(_, _, over_second_step)] = warping.origins(flow, 1, 2)
-    _, (_, _, over_both_steps) = warping.origins(flow, 0, 2)
+    [(_, _, over_second_step)] = flow.origins(1, 2)
+    _, (_, _, over_both_steps) = flow.origins(0, 2)
 
     assert over_second_step.min() > 0.99
     assert over_both_steps.max() < 0.01
-
-
-def test_only_read_only_frames_are_resized_once_and_the_result_is_freed_with_them() -> None:
-    rgb = np.zeros((2, 8, 8, 3), np.uint8)
-    warping.resized_frames(rgb, (4, 4))
-    rgb += 1
-    assert (warping.resized_frames(rgb, (4, 4)) == 1).all()
-
-    rgb.flags.writeable = False
-    small = weakref.ref(warping.resized_frames(rgb, (4, 4)))
-    assert warping.resized_frames(rgb, (4, 4)) is small()
-    assert warping.resized_frames(rgb, (2, 4)).shape == (2, 2, 4, 3)
-
-    del rgb
-    assert small() is None

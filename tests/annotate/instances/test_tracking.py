@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from tests.support import scene
-from tests.support.labeling import runner
+from tests.support.labeling import grid, runner
 from tests.support.networks.true_masks import TrueMasks
 from worldreel.annotate.flow.dis import Dis
 from worldreel.annotate.instances import detector, prompts, segmenter
@@ -65,7 +65,7 @@ def test_points_of_all_keyframes_share_a_call_which_leaves_out_the_frames_withou
     probability[4] = 0
     nothing = Instances(ids=np.zeros(clip.shape, np.int32), source="none")
 
-    instances, _ = prompts.add_moving_instances(nothing, Tracker(clip, clip.flow, masks, every=4), probability)
+    instances, _ = prompts.add_moving_instances(nothing, Tracker(grid(clip), masks, every=4), probability)
 
     assert [list(call) for call in masks.calls] == [[0, 2, 3], [1]]  # the second call extends the track with a box
     assert (instances.ids[::4] == clip.motion.instances[::4]).all()

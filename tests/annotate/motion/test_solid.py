@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 from tests.support import scene
-from tests.support.labeling import bare, label
+from tests.support.labeling import bare, grid, label
 from tests.support.networks.true_masks import TrueMasks, telling
 from worldreel.annotate.instances.tracking import iou
 from worldreel.annotate.motion.limbs import add_limbs
@@ -74,9 +74,10 @@ def test_body_that_takes_its_outline_along_is_dynamic(speed: np.ndarray | float)
 
 def test_body_that_is_too_fast_for_optical_flow_counts_as_solid() -> None:
     ball = np.hypot(U - 8 * TIME - 12, V - 36) < 10
-    wrong_flow = film(ball, -1).flow
+    clip = film(ball, 8)
+    wrong_flow = grid(clip, film(ball, -1).flow)
     logits = np.where(ball, 3.5, -3).astype(np.float32)
-    assert not find_non_solid_instances(film(ball, 8), wrong_flow, [4], ball.astype(np.int32), ball, logits)
+    assert not find_non_solid_instances(clip, wrong_flow, [4], ball.astype(np.int32), ball, logits)
 
 
 @pytest.mark.parametrize(("logit", "is_dynamic"), [(3, False), (5, True)])
@@ -101,7 +102,7 @@ def test_region_needs_texture_or_must_last(is_plain: bool, frames: int, is_dynam
 
 def is_solid(clip: AnnotatedClip, region: np.ndarray, is_moving: np.ndarray) -> bool:
     logits = np.where(is_moving, 3.5, -3).astype(np.float32)
-    return not find_non_solid_instances(clip, clip.flow, [0, 4, 8], region.astype(np.int32), is_moving, logits)
+    return not find_non_solid_instances(clip, grid(clip), [0, 4, 8], region.astype(np.int32), is_moving, logits)
 
 
 def test_plain_body_that_soon_leaves_the_image_is_solid() -> None:

@@ -8,7 +8,7 @@ import pytest
 from scipy import ndimage
 
 from tests.support import jointed, scene
-from tests.support.labeling import bare, jittered, label
+from tests.support.labeling import bare, grid, jittered, label
 from tests.support.networks.true_masks import telling
 from worldreel.annotate.motion.static.unconfirmed import find_unconfirmed
 from worldreel.shared.clip import AnnotatedClip, Instances, RawDepth
@@ -32,7 +32,7 @@ def unconfirmed(
     dynamic = truth.motion.dynamic if finds_box else nothing
     found = find_unconfirmed(
         truth,
-        truth.flow,
+        grid(truth),
         np.zeros(truth.shape, np.float32) if nearness is None else nearness,
         instances,
         dynamic=dynamic,

@@ -23,8 +23,8 @@ from torch import Tensor
 from torch.nn import functional as F
 
 from tests.benchmarks.motion_unet import playground
-from worldreel.annotate.flow import warping
 from worldreel.annotate.flow.dis import Dis
+from worldreel.annotate.flow.grid import resized_flow
 from worldreel.annotate.motion import cues
 from worldreel.annotate.motion.unet import SHIPPED, MotionUNet
 from worldreel.shared import files
@@ -64,7 +64,7 @@ def examples(number: int) -> Int8[np.ndarray, "N C h w"]:
     flow = Flow(
         forward=flow_model(rgb, pairs).flow, backward=flow_model(rgb, pairs[:, ::-1]).flow, source=flow_model.source
     )
-    motion_cues = cues.MotionCues(rgb, _as_estimated(rng, film.cameras), warping.reduced(flow, GRID))
+    motion_cues = cues.MotionCues(rgb, _as_estimated(rng, film.cameras), resized_flow(flow, GRID))
 
     target_masks = {
         t: cv2.resize(mask, GRID[::-1], interpolation=cv2.INTER_AREA) * FULLY_DYNAMIC for t, mask in film.moves.items()

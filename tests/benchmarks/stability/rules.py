@@ -48,7 +48,7 @@ from tests.benchmarks.stability.changes import measure_camera_change, rate_camer
 from tests.support.workers import cached_work
 from worldreel.annotate import labels
 from worldreel.annotate.cameras.geometry import bundle
-from worldreel.annotate.flow.pairs import PairFlows
+from worldreel.annotate.flow.workspace import Workspace
 from worldreel.annotate.labels import Inputs, Labels
 from worldreel.annotate.plan import Plan
 from worldreel.annotate.runner import Runner
@@ -116,7 +116,7 @@ class CameraStages:
 
     def try_rules(self, name: str, clip: Clip, truth: GroundTruth | None) -> Iterator[Effect]:
         """Yields the effect of each rule that fires on this clip."""
-        flow = PairFlows(clip.rgb, self._runner.flow)
+        flow = Workspace(clip.rgb, self._runner.flow)
         inputs = self._run(
             [stage.name for stage in self._plan.stages if stage.name not in CAMERA_STAGES], clip, Labels(), flow
         )
@@ -135,12 +135,12 @@ class CameraStages:
             change = _describe_change(with_rules, without)
             yield Effect(rule=rule, video=name, change=change, judgment=judge(with_rules, without, truth))
 
-    def _run(self, names: Sequence[str], clip: Clip, known: Labels, flow: PairFlows) -> Labels:
+    def _run(self, names: Sequence[str], clip: Clip, known: Labels, flow: Workspace) -> Labels:
         for stage in self._plan.stages:
             if stage.name in names:
                 stage_inputs = known.only(labels.fields_of(self._plan.inputs(stage)))
                 known |= self._runner.call(stage, Inputs.from_labels(clip, stage_inputs), flow)
-                flow.remember(known.flow, known.key_flow)
+                flow.pairs.remember(known.flow, known.key_flow)
         return known
 
 

@@ -14,8 +14,3 @@ def test_the_second_field_is_read_where_the_first_ends() -> None:
     expected = 0.75 * (POSITIONS + SHIFT) - POSITIONS
 
     np.testing.assert_allclose(flow.chain(SHIFT, ZOOM)[INSIDE], expected[INSIDE], atol=1e-4)
-
-
-def test_the_cycle_error_is_the_distance_that_remains() -> None:
-    assert flow.cycle_error(ZOOM, POSITIONS / 3).max() < 1e-4
-    np.testing.assert_allclose(flow.cycle_error(SHIFT, np.float32([3, 4]) - SHIFT), 5, atol=1e-4)

@@ -13,7 +13,7 @@ from worldreel.annotate.cameras.inputs.focal import Focal
 from worldreel.annotate.cameras.inputs.views import LONG_SIDE_PX, Views
 from worldreel.annotate.cameras.solver import estimate, occlusion, search
 from worldreel.annotate.flow.dis import Dis
-from worldreel.annotate.flow.pairs import PairFlows
+from worldreel.annotate.flow.workspace import Workspace
 from worldreel.shared.clip import Instances
 
 PATH = cards.path((0.02, 0.004, 0), (0.15, -0.5, 0.2), frames=25)
@@ -99,7 +99,7 @@ def test_each_of_two_passing_people_gets_a_bridge():
 @pytest.mark.parametrize("bridges", [[], [(0, 2)]])
 def test_only_a_bridge_keeps_its_edge_although_little_of_its_flow_is_confident(bridges):
     noise = np.random.default_rng(0).integers(0, 256, (3, 48, 64, 3), np.uint8)
-    pairs = PairFlows(noise, Dis().load())
+    pairs = Workspace(noise, Dis().load()).pairs
 
     keyframes.assign(pairs, [0, 1, 2], bridges)
 
@@ -108,7 +108,7 @@ def test_only_a_bridge_keeps_its_edge_although_little_of_its_flow_is_confident(b
 
 def test_bridging_does_not_change_the_flow_that_other_stages_share():
     clip = film_passerby(0.8)
-    cache = PairFlows(clip.rgb, Dis().load())
+    cache = Workspace(clip.rgb, Dis().load())
     shared = keyframes.with_keyframes(clip.rgb, cache, LONG_SIDE_PX)
     first_to_last = np.array([(0, len(clip.rgb) - 1)])
     _, points = keyframes.point_grid(shared.size, 8)

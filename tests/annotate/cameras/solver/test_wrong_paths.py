@@ -17,7 +17,7 @@ from tests.support.wrong_labels import write_run
 from worldreel.annotate.cameras.geometry import keyframes
 from worldreel.annotate.cameras.solver import search
 from worldreel.annotate.flow.dis import Dis, DisFlow
-from worldreel.annotate.flow.pairs import PairFlows
+from worldreel.annotate.flow.workspace import Workspace
 from worldreel.curate import measure, select
 from worldreel.shared.clip import AnnotatedClip, Cameras, RawDepth
 from worldreel.shared.shards import kept
@@ -88,7 +88,7 @@ def test_a_long_fast_clip_has_keyframes_that_overlap() -> None:
     image = texture()
     rgb = np.stack([image[:48, left : left + 64] for left in range(0, 480, 4)])
 
-    keys = keyframes.choose(PairFlows(rgb, DisFlow(Dis())))
+    keys = keyframes.choose(Workspace(rgb, DisFlow(Dis())).pairs)
 
     assert np.diff(keys).max() <= 2
 
