@@ -23,11 +23,13 @@ from . import labels, provenance
 from .annotator import Annotate, FlowModel
 from .depth import scale_origin
 from .depth.stage import ALIGNMENT
+from .drivers import protocol
 from .flow import stage as flow_stage
 from .flow.retrying import RetryingFlow
 from .flow.workspace import Workspace
 from .labels import LABELS, Inputs, Labels, RawSceneFlow, fields_of
 from .networks import two_steps
+from .networks.weights import release_gpu_memory, use_exact_products
 from .plan import Plan
 from .provenance import ReadEarlier, StageOutput
 from .stage import Stage
@@ -36,11 +38,14 @@ from .stage import Stage
 class Runner:
     """Labels clips by running the stages of the labeling pipeline, such as flow and depth, whose models it holds."""
 
-    def __init__(self, plan: Plan, skipped_stages: Collection[str] = ()) -> None:
+    def __init__(self, plan: Plan, skipped_stages: Collection[str] = (), device: str = "cpu") -> None:
         """Loads the stages' models, except those of `skipped_stages`, whose labels every clip must then come with.
 
-        The optical flow model is always loaded.
+        The optical flow model is always loaded. `device` runs the stages' dense geometry, as long as it has room.
         """
+        self.device = device
+        if device != "cpu":
+            use_exact_products()
         self.plan = plan
         self.running: Stage | None = None
         """The stage that is at work, or that raised an error."""
@@ -174,7 +179,7 @@ class _ClipLabeling:
         self._clip = clip
         self._clock = clock
         self._dataset_labels = labels.extract_dataset_labels(clip)
-        self._workspace = Workspace(clip.rgb, runner.flow)
+        self._workspace = Workspace(clip.rgb, runner.flow, runner.device)
         self._read_only_labels: dict[Stage, Labels] = {}
         self._begun: dict[Stage, Callable[[], Labels]] = {}
         self.results: dict[Stage, StageOutput] = {}
@@ -202,7 +207,7 @@ class _ClipLabeling:
         inputs = self._collect_inputs(stage)
         heartbeat.report_stage(stage.name)
         clip = Inputs.from_labels(self._clip, inputs)
-        outputs = self._runner.call(stage, clip, self._workspace, self._begun.pop(stage, None))
+        outputs = self._call(stage, clip)
 
         # A stage never replaces a label that the dataset or an earlier stage has provided.
         new_names = set(self._plan.outputs(stage)) - self.present(before=stage)
@@ -219,6 +224,27 @@ class _ClipLabeling:
         new_labels = _map_arrays(make_writable, outputs.only(fields_of(new_names)))
         self.keep(stage, StageOutput(_record_origins(new_labels, stage, clip)))
         self._clock.lap(stage.name)
+
+    def _call(self, stage: Stage, clip: Inputs) -> Labels:
+        """Runs a stage's model. If the GPU is full, the geometry of this clip goes on with the CPU."""
+        finish = self._begun.pop(stage, None)
+        if self._workspace.frames.device == "cpu":
+            return self._runner.call(stage, clip, self._workspace, finish)
+        try:
+            return self._runner.call(stage, clip, self._workspace, finish)
+        except Exception as error:
+            if protocol.failure_kind(error) != "oom":
+                raise
+        finally:
+            release_gpu_memory()  # the networks and the other workers share it
+
+        # The interrupted stage may have left the workspace half changed.
+        self._workspace = Workspace(self._clip.rgb, self._runner.flow)
+        for earlier, result in self.results.items():
+            if "flow" in earlier.provides:
+                self._workspace.pairs.remember(result.labels.flow, result.labels.key_flow)
+        release_gpu_memory()
+        return self._runner.call(stage, clip, self._workspace)
 
     def _collect_inputs(self, stage: Stage) -> Labels:
         """Gathers a labeling stage's inputs, from the labels that came with the clip and from earlier stages.

@@ -504,18 +504,23 @@ def device_of(gpus: float) -> str:
 
 
 def _prepare_gpu(gpus: float) -> None:
-    """Checks that this process can use a GPU, and makes its products of float32 matrices exact.
-
-    NVIDIA's containers round their factors to TF32, whose steps are half a pixel for coordinates above 512.
-    """
-    import torch
-
+    """Checks that this process can use a GPU, and makes its products exact."""
     if device.default().type != "cuda":
         no_gpu_message = (
             f"an annotator asks for {gpus:g} GPUs, but this process sees none. To run it on the CPU, set its "
             "option gpus=0, as in --set depth.gpus=0."
         )
         raise InputError(device.why_unusable() or no_gpu_message)
+    use_exact_products()
+
+
+def use_exact_products() -> None:
+    """Makes a GPU's products of float32 matrices exact.
+
+    NVIDIA's containers round their factors to TF32, whose steps are half a pixel for coordinates above 512.
+    """
+    import torch
+
     torch.backends.cuda.matmul.allow_tf32 = False
 
 

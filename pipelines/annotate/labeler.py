@@ -65,7 +65,8 @@ class Labeler:
                 verdicts.require(subject)
         self._recipe = recipe
         self._loaded_stages = plan.without(self._skipped).stages
-        self._runner = Runner(plan, self._skipped)
+        has_gpu = any(stage.gpus for stage in self._loaded_stages)
+        self._runner = Runner(plan, self._skipped, "cuda" if has_gpu and recipe.fleet.geometry == "gpu" else "cpu")
 
     def __call__(self, clip: AnnotatedClip, clock: Clock, earlier: ReadEarlier | None = None) -> AnnotatedClip:
         """Runs the labeling stages on a clip, and adds the scores that curation uses.

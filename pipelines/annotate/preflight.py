@@ -36,8 +36,14 @@ def check_annotators(recipe: AnnotateRecipe, skipped_stages: Collection[str]) ->
 def check_device(recipe: AnnotateRecipe, skipped_stages: Collection[str] = (), *, on_cluster: bool = False) -> None:
     """Checks before labeling that the recipe suits the hardware, and warns if it leaves the GPUs idle.
 
-    Raises InputError if the recipe needs a local GPU that is present, but that torch cannot use.
+    Raises InputError if the recipe needs a local GPU that is present, but that torch cannot use, or if it asks
+    for geometry on a GPU without having one.
     """
+    if recipe.fleet.geometry == "gpu" and not any(stage.gpus for stage in recipe.plan.stages):
+        raise InputError(
+            "fleet.geometry=gpu: the geometry uses the GPU of the networks, but this recipe runs none on a GPU. "
+            "Leave the option out, or label a new dataset folder with `--recipe open` on a machine with a GPU."
+        )
     if any(stage.gpus for stage in recipe.plan.without(skipped_stages).stages):
         if not on_cluster and (device.cards() or device.default().type == "cuda"):
             device.announce(is_large=True)

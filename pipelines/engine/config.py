@@ -3,7 +3,7 @@
 They change no label; the first two decide which clips share a shard.
 """
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 from pydantic import Field
 
@@ -13,7 +13,7 @@ from ...shared.files.buckets import PATIENCE_SECONDS
 
 class Fleet(Config):
     """The number of worker processes, their limits on time and memory, and retries. These options do not change any
-    label."""
+    label, except slightly through `geometry`."""
 
     videos_per_shard: Annotated[int, Field(ge=1)] = 64
     """Videos are processed in batches of this size. Only clips from the same batch are stored in the same shard (tar
@@ -33,6 +33,10 @@ class Fleet(Config):
     """Whether several workers use the same loaded networks, which saves memory. With null, only networks on a GPU are
     shared. With true, networks on the CPU are shared too, but only one of them runs at a time. With false, each worker
     loads its own networks."""
+    geometry: Literal["cpu", "gpu"] = "cpu"
+    """Where the workers refine flow, align depth, propagate masks and compute scene flow. `gpu` uses the GPU of their
+    networks, and needs a recipe that has one. Its labels differ slightly from a CPU's. A worker that finds the GPU full finishes
+    its clip on the CPU. `make gpu BLOCK=geometry` compares the speed of both."""
     cpu_workers: Annotated[int, Field(ge=1)] | None = None
     """The number of extra processes that only cut videos and write shards. They are started only if the recipe uses
     GPUs. With null, each free core gets one such process, up to four per GPU."""

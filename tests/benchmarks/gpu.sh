@@ -9,7 +9,7 @@
 # However the script ends, it writes build/gpu/report.txt, which a user can attach to an issue.
 cd "$(dirname "$0")/../.." || exit 1
 export PYTHONPATH=$PWD/src:$PWD${PYTHONPATH:+:$PYTHONPATH} PYTHONUNBUFFERED=1 OUT=${GPU_OUT:-build/gpu} BENCH=tests/benchmarks
-ALL="tests steps wan float8 networks annotation overlap rooms"
+ALL="tests steps wan float8 networks annotation overlap geometry rooms"
 MAX_MINUTES=25
 blocks=${*:-$ALL}
 
@@ -37,6 +37,9 @@ overlap() {
 
 # The same with two workers that each load the networks.
 annotation() { overlap --set fleet.share_networks=false; }
+
+# The same with the dense geometry on the GPU. Compare its clips per hour with those of `overlap`.
+geometry() { overlap --set fleet.geometry=gpu; }
 
 # The model that ships, 16 times as large. Each call resumes the last one.
 rooms() {
@@ -80,7 +83,7 @@ print("second_device" in sys.modules, has_float8)' $blocks) || return
     export TINY=--tiny MARKS="gpu and not release" WAYS="eager --steps 1" SIZE="5 64 96" HEIGHT=32 WIDTH=48 ROOMS=4 STEPS=1 BATCH=1
     OUT=$OUT/simulated
     mkdir -p "$OUT"
-  elif [[ $VIDEOS && ($blocks == *annotation* || $blocks == *overlap*) ]]; then
+  elif [[ $VIDEOS && ($blocks == *annotation* || $blocks == *overlap* || $blocks == *geometry*) ]]; then
     worldreel tools weights check --recipe open || return
     [ -e "$VIDEOS" ] || { echo "$VIDEOS: no such folder"; return 1; }
   fi
