@@ -115,7 +115,7 @@ def _score_fit(views: Views, state: State, fit: Fit) -> dict[str, float]:
     """Measures how much of the flow a moving camera explains, how much parallax it has, and how good the flow is."""
     far = views.far
     agreement = residuals.measure_agreement(far, state, fit.sigma_px)
-    _, confidence, cycle_px = views.pairs.at_points(np.array(views.keys)[far.edges.numpy()], far.points)
+    _, confidence, cycle_px, _ = views.pairs.at_points(np.array(views.keys)[far.edges.numpy()], far.points)
     return {
         "agreeing": agreement.agreeing,
         "agreeing_border": agreement.agreeing_border,

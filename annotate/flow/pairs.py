@@ -12,6 +12,7 @@ import torch
 from jaxtyping import Float, Float32, Int64
 from torch import Tensor
 
+from ...shared import camera
 from ...shared.clip import KEY_STRIDE, Flow
 from ...shared.geometry import filters
 from ...shared.geometry.flow import Field, read
@@ -38,6 +39,22 @@ class _TrackedPoints(NamedTuple):
     """The sum of the forward-backward error vectors."""
     trust: Float32[np.ndarray, " N"]
     """The photometric confidence of the worst step, from 0 to 1."""
+    uncertainty: Float32[np.ndarray, " N"]
+
+
+class Matches(NamedTuple):
+    """The flow F of N points, from the first to the second frame of each of E pairs."""
+
+    flow: Float[Tensor, "E N 2"]
+    confidence: Float[Tensor, "E N"]
+    """The photometric agreement times exp(-(e / (0.5 + 0.02 |F|))²), and 0 within a pixel of the border.
+
+    The model's uncertainty only rules out missing flow, because its scale differs between models.
+    """
+    cycle_px: Float[Tensor, "E N"]
+    """The forward-backward error e."""
+    uncertainty: Float[Tensor, "E N"]
+    """The model's uncertainty in the worst step, or 0 if it gives none."""
 
 
 class PairFlows:
@@ -251,27 +268,21 @@ class PairFlows:
                     chains[target] = [*chains[source], (source, target)]
         return chains[last]
 
-    def at_points(
-        self, pairs: Int64[np.ndarray, "E 2"], points: Float[Tensor, "N 2"]
-    ) -> tuple[Float[Tensor, "E N 2"], Float[Tensor, "E N"], Float[Tensor, "E N"]]:
-        """Tracks the pixel coordinates `points` from the first to the second frame of each pair.
-
-        Returns their flow F, its confidence from 0 to 1, and the forward-backward error e in pixels. The confidence is
-        exp(-(e / (0.5 + 0.02 |F|))²) times the photometric agreement, and 0 if the target is within a pixel of the
-        border. The model's uncertainty only rules out missing flow, because its scale differs between models.
-        """
+    def at_points(self, pairs: Int64[np.ndarray, "E 2"], points: Float[Tensor, "N 2"]) -> Matches:
+        """Tracks the pixel coordinates `points` from the first to the second frame of each pair."""
         if not len(pairs):
             empty = points.new_zeros(0, len(points))
-            return empty[..., None].expand(0, len(points), 2), empty, empty
+            return Matches(empty[..., None].expand(0, len(points), 2), empty, empty, empty)
 
         start_uv = points.float().cpu().numpy()
         chains = [tuple(self._chain(int(i), int(j))) for i, j in pairs]
         self._compute(_both_ways([step for steps in chains for step in steps]))
+        zeros = np.zeros_like(start_uv)
         cache: dict[tuple[Pair, ...], _TrackedPoints] = {
-            (): _TrackedPoints(start_uv, np.zeros_like(start_uv), np.ones_like(start_uv[:, 0]))
+            (): _TrackedPoints(start_uv, zeros, zeros[:, 0] + 1, zeros[:, 0])
         }
         tracked = zip(*(self._track_points(steps, cache) for steps in chains))
-        ends, cycle, trust = (torch.from_numpy(np.stack(values)).to(points) for values in tracked)
+        ends, cycle, trust, uncertainty = (torch.from_numpy(np.stack(values)).to(points) for values in tracked)
 
         flow = ends - points
         error = length(cycle)
@@ -279,27 +290,7 @@ class PairFlows:
         height, width = self.size
         u, v = ends.unbind(-1)
         inside = (u > 1) & (u < width - 1) & (v > 1) & (v < height - 1)
-        return flow, confidence * inside, error
-
-    def uncertainty_at(self, pairs: Int64[np.ndarray, "E 2"], points: Float[Tensor, "N 2"]) -> Float[Tensor, "E N"]:
-        """Returns the flow model's uncertainty for `points` tracked between each pair of frames, or 0 if it has none.
-
-        Flow that is chained over several steps gets the uncertainty of its worst step. Call this after `at_points`,
-        which computes the flow.
-        """
-        worst = np.zeros((len(pairs), len(points)), np.float32)
-        if not self._uncertainty:
-            return torch.from_numpy(worst).to(points)
-
-        for pair_worst, (first, last) in zip(worst, pairs.tolist()):
-            uv = points.float().cpu().numpy()
-            for i, j in self._chain(first, last):
-                end = uv + _sample(self._fields[i, j], uv)
-                uncertainty = self._uncertainty.get((min(i, j), max(i, j)))
-                if uncertainty is not None:
-                    np.maximum(pair_worst, _sample(uncertainty, uv if i < j else end), out=pair_worst)
-                uv = end
-        return torch.from_numpy(worst).to(points)
+        return Matches(flow, confidence * inside, error, uncertainty)
 
     def _track_points(self, steps: tuple[Pair, ...], cache: dict[tuple[Pair, ...], _TrackedPoints]) -> _TrackedPoints:
         """Tracks points by optical flow through `steps`, a chain of frame pairs, such as ((0, 4), (4, 5)).
@@ -308,13 +299,16 @@ class PairFlows:
         results are cached there too, so that chains which begin alike share work.
         """
         if steps not in cache:
-            uv, cycle, trust = self._track_points(steps[:-1], cache)
+            uv, cycle, trust, uncertainty = self._track_points(steps[:-1], cache)
             i, j = steps[-1]
             end = uv + _sample(self._fields[i, j], uv)
             back = end + _sample(self._fields[j, i], end)
             # Clips store only the forward uncertainty, so a backward step is judged from its end.
-            step_trust = _sample(self._trust(i, j), uv) if i < j else _sample(self._trust(j, i), end)
-            cache[steps] = _TrackedPoints(end, cycle + back - uv, np.minimum(trust, step_trust))
+            forward_pair, start = ((i, j), uv) if i < j else ((j, i), end)
+            trust = np.minimum(trust, _sample(self._trust(*forward_pair), start))
+            if forward_pair in self._uncertainty:
+                uncertainty = np.maximum(uncertainty, _sample(self._uncertainty[forward_pair], start))
+            cache[steps] = _TrackedPoints(end, cycle + back - uv, trust, uncertainty)
         return cache[steps]
 
     def _trust(self, first: int, last: int) -> Map:
@@ -346,4 +340,4 @@ def certainty(uncertainty: Float[Tensor, "E N"]) -> Float[Tensor, "E N"] | None:
 
 
 def _sample(image: np.ndarray, uv: Float32[np.ndarray, "N 2"]) -> np.ndarray:
-    return read(image, *(uv - 0.5).T[:, None])[0]
+    return read(image, *(uv - camera.CENTER).T[:, None])[0]

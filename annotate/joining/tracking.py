@@ -117,7 +117,7 @@ class GridTracker:
             frame_pairs += [(key, t) for t in range(first + 1, last) for key in (first, last)]
 
         frame_edges = []
-        displacements, confidences, _ = flows.at_points(np.array(frame_pairs, np.int64).reshape(-1, 2), points)
+        displacements, confidences, *_ = flows.at_points(np.array(frame_pairs, np.int64).reshape(-1, 2), points)
         for (key, t), displacement, confidence in zip(frame_pairs, displacements, confidences):
             weight = confidence * keyframes[key].weight
             frame_edges.append(Edge(offset + key, offset + t, points + displacement, weight))
@@ -148,7 +148,7 @@ class GridTracker:
 
 def _extend(edge: Edge, flows: PairFlows, start: int, end: int) -> Edge:
     """Follows an edge's points further, from the frame `start` of `flows` to its frame `end`."""
-    (displacement,), (confidence,), _ = flows.at_points(np.array([(start, end)]), edge.uv)
+    (displacement,), (confidence,), *_ = flows.at_points(np.array([(start, end)]), edge.uv)
     return Edge(edge.source_frame, edge.target_frame + end - start, edge.uv + displacement, edge.weight * confidence)
 
 
@@ -181,7 +181,7 @@ def _choose_keyframes(flows: PairFlows, points: Float[Tensor, "N 2"]) -> list[in
 
 
 def _is_near(flows: PairFlows, points: Float[Tensor, "N 2"], key: int, t: int) -> bool:
-    (displacement,), (confidence,), _ = flows.at_points(np.array([(key, t)]), points)
+    (displacement,), (confidence,), *_ = flows.at_points(np.array([(key, t)]), points)
     distances = displacement[confidence > 0.5].norm(dim=-1)
     if len(distances) < MIN_CONFIDENT_SHARE * len(points):
         return False

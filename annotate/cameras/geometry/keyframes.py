@@ -87,7 +87,7 @@ def choose(pairs: PairFlows) -> list[int]:
     keys = [0]
     t = 1
     while t < num_frames:
-        flow, confidence, _ = pairs.at_points(np.array([[keys[-1], t]]), points)
+        flow, confidence, *_ = pairs.at_points(np.array([[keys[-1], t]]), points)
         flow_lengths = flow[0].norm(dim=-1)[confidence[0] > 0.5] / long_side
         is_confident = len(flow_lengths) >= NEAR_CONFIDENT * len(points)
         is_near = is_confident and flow_lengths.median() <= NEAR_MEDIAN and flow_lengths.quantile(0.8) <= NEAR_FAST
@@ -148,9 +148,8 @@ def make_problem(
     grid, points = point_grid(pairs.size, long_side_points)
     frames = np.array(keys)[edges]
     if intrinsics is None:
-        flow, confidence, _ = pairs.at_points(frames, points)
+        flow, confidence, _, uncertainty = pairs.at_points(frames, points)
         target = points + flow
-        uncertainty = pairs.uncertainty_at(frames, points)
     else:
         target, confidence, uncertainty = _sample_for_centered_camera(pairs, frames, points, intrinsics)
     return Problem(
@@ -183,10 +182,9 @@ def _sample_for_centered_camera(
     for source_frame in np.unique(frames[:, 0]):
         rows = frames[:, 0] == source_frame
         uv = camera.project(camera.rays(points, centered), real[source_frame])
-        flow, flow_confidence, _ = pairs.at_points(frames[rows], uv)
+        flow, flow_confidence, _, uncertainty[rows] = pairs.at_points(frames[rows], uv)
         target[rows] = camera.project(camera.rays(uv + flow, real[frames[rows, 1], None]), centered)
         confidence[rows] = flow_confidence * warp.in_bounds(uv, height, width)
-        uncertainty[rows] = pairs.uncertainty_at(frames[rows], uv)
     return target, confidence, uncertainty
 
 
@@ -205,7 +203,7 @@ def _choose_edges(pairs: PairFlows, keys: list[int], bridges: Sequence[Pair]) ->
 
     # An edge that skips keyframes is kept only if it is a bridge, or enough of its flow is confident.
     _, points = point_grid(pairs.size, 20)
-    _, confidence, _ = pairs.at_points(np.array(keys)[edges], points)
+    confidence = pairs.at_points(np.array(keys)[edges], points).confidence
     share = (confidence > 0.5).double().mean(1).numpy()
     apart = np.abs(edges[:, 0] - edges[:, 1])
     is_bridge = np.array([edge in bridging for edge in forward] * 2, bool)

@@ -169,8 +169,8 @@ def _collect_observations(
         others = list(dict.fromkeys([*others, *(keys[k] for k in keyframes.find_neighbors(keys, t))]))
 
     frames = np.array([(t, j) for j in others], np.int64)
-    flow, confidence, _ = pairs.at_points(frames, points)
-    factor = certainty(pairs.uncertainty_at(frames, points))
+    flow, confidence, _, uncertainty = pairs.at_points(frames, points)
+    factor = certainty(uncertainty)
     other_from_t = points.new_tensor(relative_poses(world_from_cam, t, others))
     rays = camera.rays(points, points.new_tensor(intrinsics[t]))
     return _Observations(

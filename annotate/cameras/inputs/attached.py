@@ -117,7 +117,7 @@ def _detect_attached_region(views: Views, edges: EdgeStatistics) -> Attached | N
     if len(views.keys) < 3:
         return None
     problem = views.fine
-    flow, confidence, _ = views.pairs.at_points(np.array(list(pairwise(views.keys))), problem.points)
+    flow, confidence, *_ = views.pairs.at_points(np.array(list(pairwise(views.keys))), problem.points)
     steps = flow.numpy().reshape(-1, *problem.grid, 2)
     is_tracked = confidence.numpy().reshape(-1, *problem.grid) > CONFIDENT
     weight = problem.weight.mean(0).numpy().reshape(problem.grid)

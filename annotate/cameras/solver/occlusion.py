@@ -78,5 +78,5 @@ def _count_confirming_features(pairs: PairFlows, ends: Pair, weight: Float32[np.
     start, end = torch.from_numpy(match_features(first, last)).float().unbind(1)
     if not len(start):
         return 0
-    flow, _, _ = pairs.at_points(np.array([ends]), start)
+    flow = pairs.at_points(np.array([ends]), start).flow
     return int(((start + flow[0] - end).norm(dim=-1) < MAX_FEATURE_ERROR_PX).sum())

@@ -53,7 +53,7 @@ def exact(first: int, last: int) -> np.ndarray:
 
 def measure(model: Model, first: int, last: int) -> tuple[np.ndarray, np.ndarray]:
     """Returns the refined flow at `POINTS` and its confidence, as camera estimation gets them."""
-    flow, confidence, _ = Workspace(sliding(), model).at_most(384).at_points(np.array([(first, last)]), POINTS)
+    flow, confidence, *_ = Workspace(sliding(), model).at_most(384).at_points(np.array([(first, last)]), POINTS)
     return flow[0].numpy(), confidence[0].numpy()
 
 
@@ -99,7 +99,7 @@ def test_cycle_consistent_but_wrong_flow_gets_low_confidence(pair: tuple[int, in
 def test_chained_flow_has_the_uncertainty_of_its_worst_step(pair: tuple[int, int], is_trusted: bool) -> None:
     pairs = Workspace(sliding(), Model(exact, uncertainty=lambda t: 3 * (t == 2))).at_most(384)
     assert pairs.at_points(np.array([pair]), POINTS)[1].median() > 0.9
-    assert np.allclose(pairs.uncertainty_at(np.array([pair]), POINTS), 0 if is_trusted else 3)
+    assert np.allclose(pairs.at_points(np.array([pair]), POINTS).uncertainty, 0 if is_trusted else 3)
 
 
 def test_flow_that_is_marked_as_missing_has_no_confidence() -> None:

@@ -112,7 +112,7 @@ def test_bridging_does_not_change_the_flow_that_other_stages_share():
     shared = keyframes.with_keyframes(clip.rgb, cache, LONG_SIDE_PX)
     first_to_last = np.array([(0, len(clip.rgb) - 1)])
     _, points = keyframes.point_grid(shared.size, 8)
-    before, _, _ = shared.at_points(first_to_last, points)
+    before = shared.at_points(first_to_last, points).flow
 
     views = bridge(clip, cache)
 
