@@ -20,5 +20,5 @@ ALIGNMENT = Stage(
         "network_agreement",
     ),
     is_fallback=True,
-    version=18,
+    version=19,
 )

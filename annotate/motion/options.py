@@ -113,7 +113,7 @@ class Motion(Annotator):
             uses=("instances", "raw_depth", "raw_scene_flow"),
             scores=("motion_mask_stability",),
             is_fallback=True,
-            version=22,
+            version=23,
             options=options(*sam_options, "long_side_px", "still_instance_px"),
             gpus=self.gpus,
             is_shareable=True,

@@ -9,10 +9,10 @@ import pytest
 
 from worldreel.annotate.flow.dis import Dis
 from worldreel.annotate.flow.sea_raft import SeaRaft
-from worldreel.pipelines.annotate import labeler, pools
+from worldreel.pipelines.annotate import labeler, pools, preflight
 from worldreel.pipelines.engine.tasks import Failure
 from worldreel.pipelines.engine.workers.pool import InlinePool
-from worldreel.pipelines.recipes import AnnotateRecipe
+from worldreel.pipelines.recipes import AnnotateRecipe, annotate_recipe
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
 
@@ -104,3 +104,21 @@ def test_smoke_test_is_repeated_only_after_a_failure_or_a_change_of_weights(
     weights.write_bytes(b"22")
     labeler.Labeler(recipe, 1).trial()
     assert label.call_count == 3
+
+
+@pytest.mark.parametrize(
+    ("options", "skipped", "device"),
+    [([], [], "cpu"), (["fleet.geometry=gpu"], [], "cuda"), (["fleet.geometry=gpu"], ["cameras"], "cpu")],
+)
+def test_geometry_gets_the_gpu_only_on_request_and_in_a_worker_that_has_one(options, skipped, device, monkeypatch):
+    recipe = annotate_recipe("embedded", ["cameras.gpus=1", *options])
+    monkeypatch.setattr(type(recipe.cameras), "load", lambda self: None)
+
+    assert labeler.Labeler(recipe, 1, skipped)._runner.device == device
+    assert recipe.plan.keys() == annotate_recipe("embedded", ["cameras.gpus=1"]).plan.keys()
+
+
+def test_geometry_on_a_gpu_is_refused_for_a_recipe_without_one() -> None:
+    with pytest.raises(InputError, match=r"fleet\.geometry=gpu: .* runs none on a GPU"):
+        preflight.check_device(annotate_recipe("embedded", ["fleet.geometry=gpu"]))
+    preflight.check_device(annotate_recipe("open", ["fleet.geometry=gpu"]), on_cluster=True)
