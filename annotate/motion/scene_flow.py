@@ -132,7 +132,7 @@ class _SceneFlowEstimator:
             for pair, index, displacements, kept in zip(pairs, indices, *by_pair):
                 vectors[pair].reshape(-1, 3)[index[kept]] = displacements.compress(kept, 0)
                 self._mark_valid_and_fill_boundary(pair * flow.stride, index[kept], vectors[pair], valid[pair])
-        shares["all"] = np.count_nonzero(is_kept) / len(is_kept)
+        shares["all"] = np.count_nonzero(is_kept) / sum(counts)
         return vectors, valid, {name: float(share) for name, share in shares.items()}
 
     def _compute_displacements(
