@@ -23,6 +23,7 @@ from ..annotate.external.annotators import External, ExternalFlow
 from ..annotate.flow.dis import Dis
 from ..annotate.flow.sea_raft import SeaRaft
 from ..annotate.ingest.cut import Cut
+from ..annotate.ingest.rules import LATEST as LATEST_RULES
 from ..annotate.ingest.screen import Screen
 from ..annotate.motion.options import Motion
 from ..annotate.networks import download_errors, weights
@@ -354,13 +355,14 @@ def _find_begun_recipe(dataset_folder: str) -> AnnotateRecipe | None:
 
 
 def with_saved_cut_options(recipe: AnnotateRecipe, dataset_folder: str) -> AnnotateRecipe:
-    """Fills unset options for cutting videos into clips from an existing dataset, so that its clips stay the same."""
-    if not (saved := saved_recipe(dataset_folder)):
-        return recipe
-    saved_values = {
-        name: value for name, value in upgrade.cut_options(saved).items() if getattr(recipe.cut, name) is None
-    }
-    return recipe.changed(cut=recipe.cut.changed(**saved_values))
+    """Fills unset options for cutting videos into clips from an existing dataset, so that its clips stay the same.
+
+    A new dataset gets the latest version of the cutting rules, which its recipe then records.
+    """
+    saved = saved_recipe(dataset_folder)
+    values = upgrade.cut_options(saved) if saved else {"rules": LATEST_RULES}
+    unset = {name: value for name, value in values.items() if getattr(recipe.cut, name) is None}
+    return recipe.changed(cut=recipe.cut.changed(**unset))
 
 
 def with_source_defaults(recipe: AnnotateRecipe, source: str) -> AnnotateRecipe:

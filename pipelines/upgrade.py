@@ -7,12 +7,14 @@ import json
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from os import PathLike
-from typing import Any, get_args
+from typing import Any
 
-from ..annotate.ingest.options import Cut
+from ..annotate.ingest import rules
 from ..shared import files, shards
-from ..shared.config import Config, load
-from ..shared.config.old_options import OldOptions
+from ..shared.config import Config, load, yaml_text
+from ..shared.config.loading import parse_override
+from ..shared.config.old_options import OldOptions, warn_of_old_options
+from ..shared.errors import InputError
 from ..shared.shards.clip_formats import ClipFormats
 from ..shared.video import FOLDER_FPS
 from .dataset import journal, shard_statistics, source_time
@@ -34,6 +36,8 @@ _OLD_OPTIONS: OldOptions = {
     "fleet.spool": "fleet.scratch",
     "fleet.spool_gib": "fleet.scratch_gib",
 }
+_SWITCHES: list[rules.Rule] = [rule for rule, version in rules.FIRST_VERSIONS.items() if version <= 6]
+"""The cutting rules that each had an option of their own, up to 0.4.0."""
 
 
 def finished_batches(names: Collection[str]) -> set[str]:
@@ -48,7 +52,39 @@ def load_recipe[R: Config](
     model: type[R], stored: R | PathLike[str] | dict[str, Any], overrides: Sequence[str] = (), *, advise: bool = False
 ) -> R:
     """Loads a recipe of `annotate` that any release may have written, and applies `--set`; see `config.load`."""
-    return load(model, stored, overrides, old_options=_OLD_OPTIONS, advise=advise)
+    for override in overrides:
+        path, value = parse_override(override)
+        if path in {f"cut.{switch}" for switch in _SWITCHES}:
+            advice = _convert_switches({path.removeprefix("cut."): value}) or "see cut.rules and cut.rules_off"
+            raise InputError(f"--set {override}: this option was removed; {advice}")
+
+    name = str(stored) if isinstance(stored, PathLike) else "recipe"
+    if not isinstance(stored, Config):
+        stored = yaml_text.copy(stored) if isinstance(stored, dict) else yaml_text.read_mapping(name)
+        if isinstance(cut := stored.get("cut"), dict) and (advice := _convert_switches(cut)) and advise:
+            warn_of_old_options(name, advice)
+    return load(model, stored, overrides, old_options=_OLD_OPTIONS, advise=advise, name=name)
+
+
+def _convert_switches(cut: dict[str, Any]) -> str:
+    """Replaces the switches of single rules in a user's `cut` section, in place, and returns what to write instead.
+
+    Unlike in a dataset folder's recipe, a switch that is missing or null leaves its rule to the folder. An invalid
+    value, or a switch beside the options that replace it, stays in the section, which is then refused.
+    """
+    if cut.get("rules") is not None or cut.get("rules_off") is not None:
+        return ""
+    switches = {name: cut.pop(name) for name in _SWITCHES if name in cut and isinstance(cut[name], bool | None)}
+    settings = {}
+    if True in switches.values():
+        settings["rules"] = 6
+    if set(switches.values()) - {None}:
+        settings["rules_off"] = [name for name, value in switches.items() if value is False]
+    cut |= settings
+
+    old = ", ".join(f"cut.{name}" for name in switches)
+    new = " and ".join(f"cut.{name}={yaml_text.to_inline_yaml(value)}" for name, value in settings.items())
+    return f"instead of {old}, set {new}" if new else old and f"leave out {old}"
 
 
 def load_dataset_recipe[R: Config](model: type[R], options: Mapping[str, Any]) -> R:
@@ -61,7 +97,8 @@ def load_dataset_recipe[R: Config](model: type[R], options: Mapping[str, Any]) -
         section: {name: value for name, value in options[section].items() if name != "after"}
         for section in options.keys() & {"cameras", "depth"}
     }
-    return load_recipe(model, {**options, **methods, "cut": options.get("cut", {}) | cut_options(options)})
+    cut = {name: value for name, value in options.get("cut", {}).items() if name not in _SWITCHES}
+    return load_recipe(model, {**options, **methods, "cut": cut | cut_options(options)})
 
 
 def cut_options(options: Mapping[str, Any]) -> dict[str, Any]:
@@ -70,8 +107,16 @@ def cut_options(options: Mapping[str, Any]) -> dict[str, Any]:
     They include its rate for folders of frames, which earlier releases saved as 24 fps if the user gave none.
     """
     saved = options.get("cut", {})
-    names = (name for name, field in Cut.model_fields.items() if bool in get_args(field.annotation))
-    return {name: saved.get(name, False) for name in names} | {"folder_fps": saved.get("folder_fps", FOLDER_FPS)}
+    if "rules" not in saved:
+        saved = saved | rules.to_options([rule for rule in _SWITCHES if saved.get(rule, False) is not False])
+    if_missing = {
+        "rules": None,
+        "rules_off": None,
+        "keep_rest": False,
+        "import_labels": False,
+        "folder_fps": FOLDER_FPS,
+    }
+    return {name: saved.get(name, value) for name, value in if_missing.items()}
 
 
 def find_assumed_npz_rate(options: Mapping[str, Any]) -> float | None:

@@ -133,7 +133,7 @@ def find_clips(
     requested_frames = video_options.frames_between(video, start, end)
     if labeled_frames is not None:
         requested_frames = video_options.narrow_to_labels(video, requested_frames, labeled_frames)
-        cut = cut.changed(keep_fps=False)  # a low frame rate would discard most of a short video's labels
+        cut = cut.without("keep_fps")  # a low frame rate would discard most of a short video's labels
         steps = np.diff(labeled_frames)
         if np.count_nonzero(steps > 1) > len(steps) / 2:
             # The labels skip frames, so a labeled frame is needed even if it duplicates the frame before it.
@@ -297,7 +297,7 @@ class _SegmentCutter:
         self._labeled_frames = labeled_frames
 
         self._shots = ShotDetector(cut, fps)
-        self._split_screens = SplitScreenDetector(confirm=cut.confirms)
+        self._split_screens = SplitScreenDetector(confirm=cut.applies("confirm"))
 
         self._numbers: list[int] = []
         self._shifts: list[float] = []
@@ -324,7 +324,7 @@ class _SegmentCutter:
         if self._reason:
             return
 
-        if self._cut.finds_edits and self._cut.layout.screen_unsupported:
+        if self._cut.applies("edits") and self._cut.layout.screen_unsupported:
             self._split_screens.add(index, thumbnail.luma)
         self._end_shots(self._shots.add(thumbnail))
         self._split_screens.continue_shot(self._num_decided)
@@ -405,7 +405,7 @@ class _SegmentCutter:
         numbers = np.array(self._numbers[shot.start : shot.stop])
         times = seconds[numbers] + self._shifts[shot.start : shot.stop]
         if self._shots.is_transition(shot.start):
-            reason = f"transition: a dissolve, fade or wipe of {len(shot)} frames (cut.transitions)"
+            reason = f"transition: a dissolve, fade or wipe of {len(shot)} frames (see cut.rules_off)"
             return build_spans(video, sampling.refuse(times, self._cut, reason), numbers, self._cut)
         if self._split_screens.is_split(shot.stop):
             return build_spans(video, sampling.refuse(times, self._cut, SPLIT_SCREEN), numbers, self._cut)
@@ -452,7 +452,7 @@ class _SegmentCutter:
         endings = {}
         if is_cut and not self._shots.is_transition(shot.start) and not self._shots.is_transition(shot.stop):
             endings[numbers[-1]] = sampling.NEXT_CUT
-        if self._cut.bridge_drops is not False:
+        if self._cut.applies("bridge_drops"):
             # The picture often jumps at a pause, which then looks like a cut.
             times = seconds[numbers] + self._shifts[with_next_frame]
             pauses = frame_ranges.find_pauses(times, sampling.longest_step(self._cut))
@@ -477,7 +477,7 @@ class _SegmentCutter:
             "upscale": max(height / display_size[0], width / display_size[1], 1.0),
         }
 
-        has_subject = self._cut.confirms and self._meter.has_moving_subject(first, last)
+        has_subject = self._cut.applies("confirm") and self._meter.has_moving_subject(first, last)
         reason = span.reason or self._screen.reason(scores, has_moving_subject=has_subject)
         return replace(span, scores=scores, phash=self._meter.phash(first, last), reason=reason)
 
@@ -497,7 +497,7 @@ def load_clip(span: Span, cut: Cut, *, undistort: bool = True) -> Clip:
         return clip
 
     lens = span.lens or wide_lens.estimate([clip])
-    undistortion_map = wide_lens.build_undistortion_map(clip, lens, confirm=cut.confirms)
+    undistortion_map = wide_lens.build_undistortion_map(clip, lens, confirm=cut.applies("confirm"))
     return clip if undistortion_map is None else _read_clip(span, cut, undistortion_map)
 
 
@@ -514,7 +514,7 @@ def _read_clip(span: Span, cut: Cut, mapping: SourceMap) -> Clip:
 
     overlay = None
     if cut.layout.mask_overlays:
-        overlay = overlays.find(rgb, span.fps, webcams=cut.finds_edits, confirm=cut.confirms)
+        overlay = overlays.find(rgb, span.fps, webcams=cut.applies("edits"), confirm=cut.applies("confirm"))
 
     return Clip(
         id=span.id,

@@ -7,6 +7,7 @@ from pydantic import Field
 from ...shared.config import Config
 from ...shared.video import Decoder
 from .layout import LayoutOptions
+from .rules import FIRST_VERSIONS, LATEST, Rule
 
 RestMode = bool | Literal["all"]
 
@@ -24,13 +25,13 @@ class Cut(Config):
     keep_rest: RestMode | None = None
     """What to do with the leftover frames at the end of a shot. `false` drops them. `true` makes a shorter clip of
     4k + 1 frames from them, if there are at least `min_frames`. `all` uses all of them, and shortens the previous clip
-    if they are too few for a clip. It also turns on `whole_shots`. With null, an existing dataset folder keeps its
-    setting, and a new one gets `true`, unless `whole_shots` is off or `max_clips_per_shot` is set.
+    if they are too few for a clip. It also turns on the rule `whole_shots`. With null, an existing dataset folder keeps
+    its setting, and a new one gets `true`, unless that rule is off or `max_clips_per_shot` is set.
     The recipes `open` and `paper` set it to `false`, because training skips clips that are shorter than its samples."""
     fps: Annotated[float, Field(gt=0)] = 8.0
     """Lowest frame rate to which videos are subsampled, in fps. Clips take every n-th frame, so with a value of 8, a
-    30 fps video gives 10 fps clips. Fast-moving shots get a higher rate, and so can short ones (see `keep_fps`). A
-    slower video keeps its own rate."""
+    30 fps video gives 10 fps clips. Shots get a higher rate, up to the video's own, if they move fast or would
+    otherwise be too short for a clip. A slower video keeps its own rate."""
     max_fps: Annotated[float, Field(gt=0)] | None = None
     """Highest frame rate of a clip, in fps. With null, the video's own rate is the limit. Set it equal to `fps` to
     give every clip exactly that rate. Slower videos are then skipped, and frames are unevenly spaced unless the video's
@@ -52,35 +53,12 @@ class Cut(Config):
     min_shot_frames: Annotated[int, Field(ge=1)] = 5
     """A change that follows a cut by fewer frames, such as the end of a flash, is a cut only if the frames before and
     after it have nothing in common."""
-    transitions: bool | None = None
-    """Whether dissolves, fades and wipes also end a shot; their frames are then skipped. With null, this is on for a
-    new dataset folder, and an existing folder keeps its setting."""
-    edits: bool | None = None
-    """Whether to look for split screens, changes of frame rate and webcam insets that affect only a part of a video.
-    With null, this is on for a new dataset folder, and an existing folder keeps its setting."""
-    confirm: bool | None = None
-    """Whether repeated frames, cuts, split screens, empty clips, a single black bar and a fisheye lens must pass a
-    second test, which tells them from encoding noise and dark scenery. With null, this is on for a new dataset folder,
-    and an existing folder keeps its setting."""
-    upright: bool | None = None
-    """Whether to turn the photographs of a capture upright as their EXIF tags say, together with their depth and
-    cameras. With null, this is on for a new dataset folder, and an existing folder keeps its setting."""
-    whole_shots: bool | None = None
-    """Whether the clips of a shot continue each other, with evenly spaced frames and one estimate of a fisheye lens.
-    With null, this is on for a new dataset folder, and an existing folder keeps its setting."""
-    soft_bars: bool | None = None
-    """Whether to crop two opposite black bars of the same width even if their edges are blurred, as in analog or
-    enlarged video, or if the scene beside one of them is dark. With null, this is on for a new dataset folder, and an
-    existing folder keeps its setting."""
-    bridge_drops: bool | None = None
-    """Whether clips continue across dropped frames and changes of frame rate, so that only a cut or a pause ends a
-    shot. It has no effect if `max_fps` equals `fps`. With null, this is on for a new dataset folder, and an existing
-    folder keeps its setting."""
-    keep_fps: bool | None = None
-    """Whether a shot that is too short for `frames` keeps the usual frame rate, and gives a shorter clip of at least
-    `min_frames`. If this is false, the rate is raised to fill a whole clip. That also happens if `keep_rest` is false,
-    and for datasets and imported labels. With null, this is on for a new dataset folder, and an existing folder keeps
-    its setting."""
+    rules: Annotated[int, Field(ge=1, le=LATEST)] | None = None
+    """Version of the cutting rules. With null, a new dataset folder gets the latest, and an existing one keeps its
+    own, so that its clips keep their IDs."""
+    rules_off: tuple[Rule, ...] | None = None
+    """[Cutting rules](inputs.md#cutting-rules) to switch off, such as `[transitions]` if changes of light are mistaken
+    for fades. With null, an existing dataset folder keeps its setting."""
     import_labels: bool | None = None
     """Whether to import the label files that a list names in its column `poses`, and pose files beside videos. With
     null, they are imported, except into a dataset folder that an earlier release began without them."""
@@ -98,27 +76,26 @@ class Cut(Config):
     rate in the column `fps`, which takes precedence. With null, an existing dataset folder keeps its setting."""
     layout: LayoutOptions = LayoutOptions()
 
-    @property
-    def finds_edits(self) -> bool:
-        return self.edits is not False
+    def applies(self, rule: Rule) -> bool:
+        """Tells whether the version of the rules has this one, and it is not switched off."""
+        return FIRST_VERSIONS[rule] <= (self.rules or LATEST) and rule not in (self.rules_off or ())
 
-    @property
-    def confirms(self) -> bool:
-        return self.confirm is not False
+    def without(self, *rules: Rule) -> "Cut":
+        return self.changed(rules_off=(*(self.rules_off or ()), *rules))
 
     @property
     def keeps_shots_whole(self) -> bool:
-        return self.whole_shots is not False or self.keep_rest == "all"
+        return self.applies("whole_shots") or self.keep_rest == "all"
 
     @property
     def bridges_drops(self) -> bool:
         """Whether a clip may span dropped frames. It could then not have exactly the rate that `max_fps` may demand."""
-        return self.bridge_drops is not False and self.max_fps != self.fps
+        return self.applies("bridge_drops") and self.max_fps != self.fps
 
     @property
     def required_frames(self) -> int:
         """The number of frames that a shot must give. If it gives fewer, its frame rate is raised."""
-        if self.keep_fps is False or not self.rest_mode:
+        if not self.applies("keep_fps") or not self.rest_mode:
             return self.frames
         return min(self.min_frames + (1 - self.min_frames) % 4, self.frames)  # a shorter clip has 4k + 1 frames
 

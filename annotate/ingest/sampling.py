@@ -8,7 +8,7 @@ import numpy as np
 from jaxtyping import Int64
 
 from ...shared.video.timing import mean_fps
-from . import frame_ranges
+from . import frame_ranges, rules
 from .frame_ranges import FrameRange, Seconds
 from .options import Cut, RestMode
 
@@ -79,8 +79,8 @@ class Windows:
 def choose_clips(seconds: Seconds, first: int, end: int, cut: Cut, least_fps: float = 0.0) -> Windows:
     """Divides the frames `first` to `end - 1` of a shot into consecutive clips, and lists the frame ranges without one.
 
-    The shot is first split at pauses in its timestamps `seconds`. Without `cut.bridge_drops`, it is also split at
-    dropped frames and at changes of frame rate.
+    The shot is first split at pauses in its timestamps `seconds`. Without the rule `bridge_drops`, it is also split
+    at dropped frames and at changes of frame rate.
 
     Each frame range is sampled at the lowest allowed rate at which `cut.required_frames` fit into it. A range that is
     too short at every rate gives a shorter clip, or none below `cut.min_frames`. If a shot has several ranges, their
@@ -368,10 +368,15 @@ def _merge_short_ranges(seconds: Seconds, short: list[Window], cut: Cut) -> Wind
 
 
 def _blame_options(times: Seconds, cut: Cut) -> str:
-    """Explains how `cut.max_fps` or `cut.bridge_drops` keeps these frames from giving a clip, or returns ""."""
+    """Explains how `cut.max_fps` or a cutting rule keeps these frames from giving a clip, or returns ""."""
     if cut.max_fps is None and cut.bridges_drops:
         return ""
-    relaxed = cut.changed(max_fps=None, bridge_drops=True)
+    bridging = {}
+    if (cut.rules or rules.LATEST) < rules.FIRST_VERSIONS["bridge_drops"]:
+        bridging["rules"] = rules.LATEST
+    if "bridge_drops" in (cut.rules_off or ()):
+        bridging["rules_off"] = []
+    relaxed = cut.changed(max_fps=None, **bridging)
     if not choose_clips(times, 0, len(times), relaxed).frames:
         return ""
 
@@ -379,11 +384,11 @@ def _blame_options(times: Seconds, cut: Cut) -> str:
     num_parts = len(frame_ranges.split(times, 1, longest))
     is_uneven = num_parts > len(frame_ranges.split_at_pauses(times, longest))
     remedies = ["cut.max_fps=null"] if cut.max_fps else []
-    if is_uneven and cut.bridge_drops is False:
-        remedies.append("cut.bridge_drops=true")
+    if is_uneven:
+        remedies += [f"cut.{name}={value}" for name, value in bridging.items()]
 
     if is_uneven and not cut.bridges_drops:
-        setting = "cut.bridge_drops is off" if cut.bridge_drops is False else "cut.max_fps equals cut.fps"
+        setting = "the rule bridge_drops is off" if bridging else "cut.max_fps equals cut.fps"
         cause = f"dropped frames or changes of frame rate split them into {num_parts} parts, because {setting}"
     elif cut.max_fps is None:
         return ""

@@ -102,7 +102,7 @@ class SceneFrames:
         changes = repeats.measure_changes([frame.luma for frame in frames])
         is_gap = repeats.find_gaps(seconds, changes[[frame.number in numbers for frame in frames[1:]]], file_interval)
         gapless = np.r_[0, np.where(is_gap, local_median_steps(seconds), np.diff(seconds)).cumsum()]
-        rate_changes = repeats.find_rate_changes(gapless) if self._cut.finds_edits else []
+        rate_changes = repeats.find_rate_changes(gapless) if self._cut.applies("edits") else []
         for first, last in pairwise([0, *rate_changes, len(distinct) - 1]):
             if (strides[first:last][~is_gap[first:last]] > 1).any():
                 estimate = repeats.estimate_steps(seconds[first : last + 1], is_gap[first:last], self._step)
@@ -125,7 +125,7 @@ class SceneFrames:
 
         # Repeats that continue from the last block need no new evidence, so a calm passage keeps the video's rate.
         repeats_begin = is_repeat.any() and self._step is None
-        if repeats_begin and self._cut.confirms and not repeats.confirm(lumas, is_repeat):
+        if repeats_begin and self._cut.applies("confirm") and not repeats.confirm(lumas, is_repeat):
             return block
         return [thumbnail for thumbnail, repeat in zip(block, is_repeat[len(before) :]) if not repeat]
 
@@ -149,9 +149,9 @@ class SceneFrames:
             first.size,
             aspect,
             self._cut.layout,
-            splits=not self._cut.finds_edits,
-            confirm=self._cut.confirms,
-            soft_bars=self._cut.soft_bars is not False,
+            splits=not self._cut.applies("edits"),
+            confirm=self._cut.applies("confirm"),
+            soft_bars=self._cut.applies("soft_bars"),
         )
 
 

@@ -41,7 +41,7 @@ class ShotDetector:
     def __init__(self, cut: Cut, fps: float) -> None:
         """Creates the detector of hard cuts and, unless it is turned off, that of gradual transitions."""
         self._cut_detector = CutDetector(cut)
-        self._transitions = None if cut.transitions is False else TransitionDetector(fps)
+        self._transitions = TransitionDetector(fps) if cut.applies("transitions") else None
         self._cuts: set[int] = set()
         self._last_start = 0
         self._bridges_drops = cut.bridges_drops
@@ -214,7 +214,7 @@ class CutDetector:
         from scenedetect import FrameTimecode
         from scenedetect.detectors import AdaptiveDetector, ContentDetector
 
-        self._keyframe_filter = _KeyframeFilter(cut) if cut.detector == "adaptive" and cut.confirms else None
+        self._keyframe_filter = _KeyframeFilter(cut) if cut.detector == "adaptive" and cut.applies("confirm") else None
         if cut.detector == "adaptive":
             # The filter enforces the minimum length itself, so that a rejected cut cannot hide a true one after it.
             min_length = 1 if self._keyframe_filter else cut.min_shot_frames

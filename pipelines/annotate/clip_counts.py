@@ -123,7 +123,7 @@ def _open_footage(entry: Entry, recipe: AnnotateRecipe) -> _Footage:
     labels = label_files.open_labels(entry.label_file, with_depth=getattr(recipe.source, "depth", True))
     labeled = np.array(entry.match_frames(labels, probed).frames, np.int64)
     frames = np.intersect1d(labeled, video_options.narrow_to_labels(probed, wanted, labeled))
-    return _Footage(video=probed, frames=frames, has_labels=True, cut=recipe.cut.changed(keep_fps=False))
+    return _Footage(video=probed, frames=frames, has_labels=True, cut=recipe.cut.without("keep_fps"))
 
 
 def _count_by_cutting(footage: _Footage, recipe: AnnotateRecipe) -> ClipCount:

@@ -3,6 +3,7 @@
 from typing import TYPE_CHECKING, Any
 
 from ...annotate.annotator import Annotator
+from ...annotate.ingest import rules
 from ...shared.config import without_secrets
 from .. import upgrade
 from ..sources.imports.options import VideosWithPoses, VipeFolder
@@ -15,6 +16,8 @@ def label_options(recipe: "AnnotateRecipe") -> dict[str, Any]:
     """Returns those options of an annotation recipe that affect the labels, without secrets or worker settings."""
     options = without_secrets(recipe.model_dump(mode="json", exclude={"source": {"trust_poses"}}))
     options = options | {name: section.label_options() for name, section in recipe if isinstance(section, Annotator)}
+    # The same rules can be written in several ways, which must not count as a change.
+    options["cut"] |= rules.to_options([rule for rule in rules.FIRST_VERSIONS if recipe.cut.applies(rule)])
     if isinstance(recipe.source, VipeFolder):
         del options["source"]["videos"]  # videos may be moved
     elif recipe.source in (VideosWithPoses(), VideosWithPoses(trust_poses=True)):

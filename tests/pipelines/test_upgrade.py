@@ -1,5 +1,6 @@
 """A dataset folder of an earlier release goes on cutting videos as that release did."""
 
+import itertools
 import tarfile
 from pathlib import Path
 
@@ -9,13 +10,67 @@ import yaml
 
 from tests.annotate.ingest.test_layout import CUT, spans_of
 from tests.support.disturbances import panning
-from worldreel.pipelines import recipes
+from worldreel.annotate.ingest.options import Cut
+from worldreel.annotate.ingest.rules import FIRST_VERSIONS, LATEST
+from worldreel.pipelines import recipes, upgrade
 from worldreel.pipelines.annotate.options import resolve_recipe
 from worldreel.pipelines.annotate.resuming import find_changed_options
+from worldreel.pipelines.maintain.options import label_options, stored_options
 from worldreel.shared.errors import InputError
 
 BEFORE_EDITS = Path(__file__).parents[1] / "released" / "27e8fa2.tar.xz"
 """The last release that did not look for split screens within a video."""
+
+
+def list_rules(cut: Cut) -> set[str]:
+    return {rule for rule in FIRST_VERSIONS if cut.applies(rule)}
+
+
+def test_every_stored_combination_of_the_old_switches_keeps_its_rules() -> None:
+    names = "transitions", "edits", "confirm", "upright", "whole_shots", "soft_bars", "bridge_drops", "keep_fps"
+    for values in itertools.product((None, False), repeat=len(names)):
+        switches = dict(zip(names, values))
+
+        cut = upgrade.load_dataset_recipe(recipes.AnnotateRecipe, {"cut": switches}).cut
+
+        assert list_rules(cut) == {name for name, value in switches.items() if value is None}
+
+
+def test_a_new_dataset_records_the_version_of_its_cutting_rules(tmp_path: Path) -> None:
+    assert resolve_recipe("embedded", [], "rooms:1", str(tmp_path)).cut.rules == LATEST
+
+
+def test_the_same_cutting_rules_in_another_spelling_are_no_change() -> None:
+    recipe = recipes.annotate_recipe("embedded", ["cut.rules=6", "cut.rules_off=[keep_fps, edits]"])
+
+    assert label_options(recipe) == label_options(
+        recipes.annotate_recipe("embedded", ["cut.rules=5", "cut.rules_off=[edits]"])
+    )
+    assert stored_options(label_options(recipe)) == label_options(recipe)
+
+
+@pytest.mark.parametrize(
+    ("switch", "advice"),
+    [("cut.edits=false", "cut.rules_off=[edits]"), ("cut.keep_fps=true", "cut.rules=6 and cut.rules_off=[]")],
+)
+def test_an_old_switch_is_refused_with_the_options_that_replace_it(switch: str, advice: str) -> None:
+    with pytest.raises(InputError, match="was removed") as refusal:
+        recipes.annotate_recipe("embedded", [switch])
+
+    assert str(refusal.value).endswith(f"set {advice}")
+    cut = recipes.annotate_recipe("embedded", advice.split(" and ")).cut
+    assert set(FIRST_VERSIONS) - list_rules(cut) == ({"edits"} if "edits" in switch else set())
+
+
+def test_old_switches_in_a_recipe_file_still_act(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    (tmp_path / "my.yaml").write_text("cut: {transitions: false, edits: null}")
+
+    cut = recipes.annotate_recipe(str(tmp_path / "my.yaml"), []).cut
+
+    assert set(FIRST_VERSIONS) - list_rules(cut) == {"transitions"}
+    assert cut.rules is None  # so an existing folder keeps its version
+    assert "my.yaml" in caplog.text
+    assert "set cut.rules_off=[transitions]" in caplog.text
 
 
 def test_old_dataset_keeps_cutting_options_off_that_were_added_later(tmp_path: Path) -> None:
@@ -23,7 +78,7 @@ def test_old_dataset_keeps_cutting_options_off_that_were_added_later(tmp_path: P
 
     cut = recipes.with_saved_cut_options(recipes.AnnotateRecipe(), str(tmp_path)).cut
 
-    assert (cut.confirm, cut.upright, cut.edits) == (False, False, None)
+    assert (cut.rules, cut.rules_off) == (3, ())
 
 
 @pytest.mark.parametrize("keep_rest", [False, True])
@@ -32,7 +87,7 @@ def test_old_dataset_keeps_its_original_way_of_cutting_shots(keep_rest: bool, tm
 
     cut = recipes.with_saved_cut_options(recipes.annotate_recipe("embedded", []), str(tmp_path)).cut
 
-    assert (cut.keeps_shots_whole, cut.soft_bars, cut.rest_mode) == (False, False, keep_rest)
+    assert (cut.keeps_shots_whole, cut.applies("soft_bars"), cut.rest_mode) == (False, False, keep_rest)
     assert not cut.bridges_drops
 
 
@@ -47,7 +102,7 @@ def test_only_a_new_dataset_keeps_the_frame_rate_of_a_short_shot(tmp_path: Path)
 
     (tmp_path / "recipe.yaml").write_text("cut: {keep_rest: null, whole_shots: null}")
     assert required_frames("embedded") == required_frames(str(tmp_path / "my.yaml")) == 49
-    assert required_frames("embedded", "cut.keep_fps=true") == 17
+    assert required_frames("embedded", "cut.rules=6") == 17
 
 
 def test_a_recipe_file_cuts_a_new_dataset_as_the_same_overrides_do(tmp_path: Path) -> None:
@@ -67,9 +122,8 @@ def test_a_recipe_file_leaves_an_old_dataset_its_cutting_rules(redo: bool, tmp_p
 
     for file in (tmp_path / "my.yaml", out / "recipe.yaml"):
         recipe = resolve_recipe(str(file), [], str(tmp_path / "27e8fa2" / "videos"), str(out), redo=redo)
-        cut = recipe.cut
-        assert (cut.whole_shots, cut.soft_bars, cut.bridge_drops, cut.keep_fps) == (False,) * 4
-        assert "cut.whole_shots" not in find_changed_options(str(out), recipe)
+        assert list_rules(recipe.cut) == {"transitions"}
+        assert not {"cut.rules", "cut.rules_off"} & find_changed_options(str(out), recipe).keys()
 
 
 @pytest.mark.parametrize(("old_option", "huber_delta"), [({}, 0.1), ({"parallel": {"sequence": 1}}, 1.0)])
@@ -108,12 +162,12 @@ def test_old_dataset_does_not_skip_split_screen_footage_unless_asked_to(tmp_path
     split_screen = np.concatenate((panning(14, 120, 80), 255 - panning(14, 120, 80, seed=1, pace=(1, 2))), 2)
     frames = np.concatenate((panning(48, 120, 160, seed=2) // 2, split_screen))
 
-    def skips_split_screen(out: Path, **options: bool) -> bool:
+    def skips_split_screen(out: Path, **options: int) -> bool:
         recipe = recipes.with_saved_cut_options(recipes.AnnotateRecipe(cut=CUT.changed(**options)), str(out))
         return spans_of(tmp_path, frames, recipe.cut)[-1].reason.startswith("split screen")
 
     assert not skips_split_screen(earlier)
-    assert skips_split_screen(earlier, edits=True)
+    assert skips_split_screen(earlier, rules=3)
     assert skips_split_screen(tmp_path / "new")
 
 

@@ -1,6 +1,7 @@
 """Today's commands open everything that a release stored. `make release` adds this checkout to the releases."""
 
 import json
+import re
 import shutil
 import tarfile
 from pathlib import Path
@@ -10,7 +11,10 @@ import pytest
 import yaml
 
 from tests.support.command import KNOWN_FOCAL, worldreel
+from worldreel.annotate.ingest.rules import FIRST_VERSIONS
 from worldreel.pipelines import recipes
+from worldreel.pipelines.annotate.options import resolve_recipe
+from worldreel.pipelines.annotate.resuming import find_changed_options
 from worldreel.pipelines.export import descriptions
 from worldreel.shared import shards
 from worldreel.shared.shards.selection import read_selection
@@ -60,6 +64,42 @@ def test_recipes_of_earlier_releases_load_from_files(release: Path) -> None:
             saved = release / f"{command}-{name}.yaml"
             saved.write_text(yaml.dump(recipe, Dumper=yaml.CSafeDumper))
             LOADERS[command](str(saved), [])
+
+
+@pytest.mark.parametrize("redo", [False, True])
+def test_dataset_of_an_earlier_release_keeps_its_cutting_rules(release: Path, redo: bool) -> None:
+    out = str(release / "out")
+    stored = yaml.safe_load((release / "out" / "recipe.yaml").read_text())["cut"]
+
+    recipe = resolve_recipe("embedded", [], str(release / "videos"), out, redo=redo)
+
+    if "rules" in stored:
+        assert recipe.cut.rules == stored["rules"]
+    else:  # a release stored a switch for each rule that it had
+        assert [rule for rule in FIRST_VERSIONS if recipe.cut.applies(rule) != (rule in stored)] == []
+    assert not {"cut.rules", "cut.rules_off"} & find_changed_options(out, recipe).keys()
+
+
+@pytest.mark.slow
+def test_top_up_of_a_dataset_with_an_old_switch_keeps_its_shards_and_its_rules(tmp_path: Path) -> None:
+    with tarfile.open(HERE / "e952f1f.tar.xz") as tar:
+        tar.extractall(tmp_path, filter="data")
+    out = tmp_path / "e952f1f" / "out"
+    videos = tmp_path / "e952f1f" / "videos"
+    for path in (out / "recipe.yaml", *out.glob("manifest/*.jsonl")):
+        text = re.sub(r'(transitions"?): null', r"\1: false", path.read_text())
+        source = text.partition('"source": "')[2].partition('"')[0]
+        path.write_text(text.replace(source, str(videos)) if source else text)
+    before = {tar: tar.read_bytes() for tar in out.glob("shards/*.tar")}
+    (videos / "second.mp4").write_bytes(next(videos.iterdir()).read_bytes() + bytes(8))
+
+    printed = worldreel("annotate", videos, out, "--inline", "--set=cut.rules_off=[transitions]")
+
+    assert "Labeled 2 clips" in printed
+    assert {tar: tar.read_bytes() for tar in before} == before
+    cut = yaml.safe_load((out / "recipe.yaml").read_text())["cut"]
+    assert (cut["rules"], cut["rules_off"]) == (6, ["transitions"])
+    assert "cut.rules_off" in worldreel("annotate", videos, out, "--set=cut.rules_off=[]", code=1)
 
 
 @pytest.mark.slow

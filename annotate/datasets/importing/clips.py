@@ -45,7 +45,7 @@ def cut_scene(scene: Scene, cut: Cut, scores: Mapping[str, float], known_as: str
         seconds = numbers / (video.fps * facts.step)
         # A dataset has no flow across a missing frame, and its clips store no timestamps. Many scenes are short,
         # and would lose most of their ground truth at a low frame rate.
-        windows = sampling.choose_clips(seconds, 0, len(numbers), cut.changed(bridge_drops=False, keep_fps=False))
+        windows = sampling.choose_clips(seconds, 0, len(numbers), cut.without("bridge_drops", "keep_fps"))
         clip_spans += build_spans(video, windows, numbers, cut)
 
     if scene.facts.is_scale_guessed:

@@ -73,8 +73,8 @@ class Capture(Choice):
 
 
 def open_for_cutting(dataset: Dataset, uri: str, cut: Cut) -> Scene:
-    """Opens a scene of any dataset. Unlike `dataset.open`, this obeys `cut.upright` if the scene is a capture."""
-    if isinstance(dataset, Capture) and cut.upright is False:
+    """Opens a scene of any dataset. Unlike `dataset.open`, it turns a capture upright only if `cut` says so."""
+    if isinstance(dataset, Capture) and not cut.applies("upright"):
         return _CaptureScene(uri, dataset, _read_views(uri), upright=False)
     return dataset.open(uri)
 

@@ -48,7 +48,7 @@ def read_frame(folder: Path, number: int) -> Frame:
     return Capture().open(str(folder)).frame(number)
 
 
-def load_clip(folder: Path, **cut_options: bool) -> AnnotatedClip:
+def load_clip(folder: Path, **cut_options: tuple[str, ...]) -> AnnotatedClip:
     """Cuts and loads the capture as a worker of `annotate` does."""
     source = create_clip_source("capture", AnnotateRecipe(cut=imported.cut(8).changed(**cut_options)))
     cut_list = str(folder / f"cut-{len(list(folder.iterdir()))}")
@@ -111,12 +111,12 @@ def test_exif_rotation_changes_the_clip_id_so_that_old_labels_are_not_reused(tmp
     assert load_clip(tmp_path).id != stored.id
 
 
-def test_exif_orientation_is_ignored_if_the_upright_option_is_off(tmp_path: Path) -> None:
+def test_exif_orientation_is_ignored_if_the_rule_upright_is_off(tmp_path: Path) -> None:
     write_capture(tmp_path, [1])
     stored = load_clip(tmp_path)
     write_capture(tmp_path, [6])
 
-    clip = load_clip(tmp_path, upright=False)
+    clip = load_clip(tmp_path, rules_off=("upright",))
 
     assert clip.id == stored.id
     np.testing.assert_array_equal(clip.rgb, stored.rgb)

@@ -51,7 +51,7 @@ def _import_clip(scene: Scene, height: int, width: int) -> AnnotatedClip:
 
 def test_a_short_scene_keeps_the_frame_rate_of_its_ground_truth() -> None:
     scene = RenderedScene(36, 48)
-    cut = imported.cut(4.0).changed(min_frames=1, keep_fps=True)
+    cut = imported.cut(4.0).changed(min_frames=1, rules_off=())
 
     assert [span.frames.tolist() for span in importing.cut_scene(scene, cut, {})] == [[0, 1, 2, 3, 4]]
 

@@ -114,7 +114,7 @@ def test_a_jump_at_dropped_frames_is_no_cut_unless_the_scene_changes(tmp_path: P
         return [span.scores["next_cut_frame"] for span in spans_of(path, cut) if "next_cut_frame" in span.scores]
 
     assert find_cuts(SMALL) == [30]
-    assert find_cuts(SMALL.changed(bridge_drops=False)) == [15, 30]
+    assert find_cuts(SMALL.without("bridge_drops")) == [15, 30]
 
 
 def test_a_video_that_is_cut_while_it_is_decoded_is_split_only_at_its_pause(
@@ -142,7 +142,7 @@ def test_a_jump_after_repeated_frames_is_no_cut_unless_the_scene_changes_or_stoo
 
     stalled = first[:15] + [first[14]] * 5
     assert find_cuts(stalled + first[20:]) == []
-    assert find_cuts(stalled + first[20:], SMALL.changed(bridge_drops=False)) == [20]
+    assert find_cuts(stalled + first[20:], SMALL.without("bridge_drops")) == [20]
     assert find_cuts(stalled + second) == [20]
     assert find_cuts(stalled + [first[14]] * 10 + first[20:]) == [30], "a jump cut in a still scene"
 

@@ -13,7 +13,7 @@ from worldreel.annotate.ingest.options import Cut
 from worldreel.annotate.ingest.sampling import measure_unevenness
 from worldreel.annotate.ingest.split_screens import SplitScreenDetector
 
-NO_EDIT_DETECTION = {"edits": False}
+NO_EDIT_DETECTION = {"rules_off": ["edits"]}
 
 
 def split_screen(count: int) -> np.ndarray:

@@ -124,7 +124,7 @@ def test_a_dark_ceiling_with_an_uneven_edge_is_no_black_bar(tmp_path: Path) -> N
 
 
 def test_confirm_off_reproduces_the_false_cuts_duplicates_and_bars_of_earlier_releases(tmp_path: Path) -> None:
-    cut = CUT.changed(confirm=False)
+    cut = CUT.without("confirm")
 
     assert find_cuts(gray_scene_with_keyframes(), cut) == [8, 16]
     assert first_clip_frames(tmp_path, with_keyframe_noise(fixed_camera(36), 2), cut) == list(range(0, 18, 2))
@@ -168,7 +168,7 @@ def test_compressed_dark_noise_is_not_mistaken_for_a_moving_subject(tmp_path: Pa
 
 def test_dark_clip_with_a_moving_subject_is_skipped_with_a_custom_threshold_or_confirm_off(tmp_path: Path) -> None:
     assert "luminance" in skip_reason(tmp_path, small_subject(0), luminance=Range(min=20))
-    assert "luminance" in skip_reason(tmp_path, small_subject(0), CUT.changed(confirm=False))
+    assert "luminance" in skip_reason(tmp_path, small_subject(0), CUT.without("confirm"))
 
 
 def test_slow_motion_between_coarse_keyframes_is_not_dropped(tmp_path: Path) -> None:
@@ -182,7 +182,7 @@ def test_slow_motion_between_coarse_keyframes_is_not_dropped(tmp_path: Path) -> 
 def test_motion_between_irregular_repeats_is_no_cut() -> None:
     frames = panning(12, pace=(3, 0))[[0, 0, 1, 1, 2, 3, 4, 5, 6, 7]]
 
-    assert find_cuts(frames, CUT.changed(confirm=False)) == [2]
+    assert find_cuts(frames, CUT.without("confirm")) == [2]
     assert find_cuts(frames) == []
 
 

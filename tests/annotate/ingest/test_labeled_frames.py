@@ -53,7 +53,7 @@ def test_clips_of_a_partly_labeled_video_contain_exactly_its_labeled_frames(
 def test_a_short_video_keeps_the_frame_rate_of_its_labels(tmp_path: Path) -> None:
     film = write_video(tmp_path, list(panning(49, pace=(1, 0))))  # too slow to need a high rate
     spans: list[Span] = []
-    cut = CUT.changed(frames=49, fps=8, keep_rest=True, keep_fps=True)
+    cut = CUT.changed(frames=49, fps=8, keep_rest=True)
     find_clips(film, cut, Screen(), spans.extend, labeled_frames=np.arange(49))
 
     assert [span.frames.tolist() for span in spans] == [list(range(49))]

@@ -62,7 +62,7 @@ def test_bars_with_blurred_edges_are_cropped_unless_the_option_is_off(tmp_path: 
     frames = in_soft_bars(panning(9))
 
     (span,) = spans_of(tmp_path, frames)
-    (uncropped_span,) = spans_of(tmp_path, frames, CUT.changed(soft_bars=False))
+    (uncropped_span,) = spans_of(tmp_path, frames, CUT.without("soft_bars"))
 
     assert span.source_map.crop == pytest.approx((43, 0, 197, 120), abs=2)
     assert uncropped_span.source_map.crop == (0, 0, 240, 120)

@@ -170,4 +170,4 @@ def test_loaded_clip_has_a_mask_of_its_webcam_inset_unless_edits_are_ignored(tmp
     (span,) = screen_and_cut(video.probe(uri), cut, Screen())
 
     assert load_clip(span, cut).overlay[:, :90, :92].all()
-    assert load_clip(span, cut.changed(edits=False)).overlay is None
+    assert load_clip(span, cut.without("edits")).overlay is None

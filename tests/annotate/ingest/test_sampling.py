@@ -67,7 +67,7 @@ def test_leftover_frames_of_a_shot_are_dropped_or_form_shorter_clips_as_configur
 
 
 def test_without_whole_shots_a_clip_starts_at_the_next_source_frame() -> None:
-    clips = choose_clips(np.arange(400) / 30, 0, 400, Cut(whole_shots=False)).frames
+    clips = choose_clips(np.arange(400) / 30, 0, 400, Cut(rules_off=("whole_shots",))).frames
 
     assert [(clip[0], clip[-1]) for clip in clips] == [(0, 144), (145, 289)]
 
@@ -76,7 +76,7 @@ def test_without_whole_shots_a_clip_starts_at_the_next_source_frame() -> None:
 def test_variable_frame_rate_video_is_sampled_by_timestamp(bridge_drops: bool, tolerance: float) -> None:
     """A frame is at most half a source step from its time. A mean rate adds the offset of the last frame to that."""
     seconds = np.cumsum(np.random.default_rng(0).uniform(0.01, 0.07, 500))
-    shot = choose_clips(seconds, 0, 500, Cut(frames=12, fps=8, bridge_drops=bridge_drops))
+    shot = choose_clips(seconds, 0, 500, Cut(frames=12, fps=8, rules_off=() if bridge_drops else ("bridge_drops",)))
 
     assert len(shot.frames) > 5
     for window in filter(lambda window: not window.reason, shot.parts):
@@ -162,7 +162,14 @@ def test_shot_with_frequent_timestamp_gaps_is_skipped_as_too_short() -> None:
         (90, 5, {"fps": 10, "max_fps": 10}, "dropped frames .* 2 parts, because cut.max_fps equals", {"max_fps": None}),
         (50, 5, {"max_fps": 10}, "has dropped frames .* too few frames remain at 10 fps", {"max_fps": None}),
         (40, 0, {"max_fps": 10}, "; too few of them remain at 10 fps", {"max_fps": None}),
-        (32, 5, {"bridge_drops": False}, "dropped frames .* because cut.bridge_drops is off", {"bridge_drops": True}),
+        (
+            32,
+            5,
+            {"rules_off": ["bridge_drops"]},
+            "dropped frames .* because the rule bridge_drops is off",
+            {"rules_off": []},
+        ),
+        (32, 5, {"rules": 4}, "dropped frames .* because the rule bridge_drops is off", {"rules": 6}),
     ],
 )
 def test_shot_that_an_option_makes_too_short_names_the_cause_and_a_remedy_that_works(
@@ -173,7 +180,8 @@ def test_shot_that_an_option_makes_too_short_names_the_cause_and_a_remedy_that_w
 
     (refused,) = choose_clips(seconds, 0, len(seconds), Cut(**options)).parts
 
-    advice = rf"so set cut.{option}={json.dumps(value)} to get a clip \(with --redo if the folder has other clips\)"
+    setting = re.escape(f"cut.{option}={json.dumps(value)}")
+    advice = rf"so set {setting} to get a clip \(with --redo if the folder has other clips\)"
     assert re.fullmatch(f"too short: .*{cause}.*, {advice}", refused.reason)
     assert choose_clips(seconds, 0, len(seconds), Cut(**options | remedy)).frames
 
@@ -218,7 +226,7 @@ def timestamps_at_rates(*parts: tuple[float, float]) -> np.ndarray:
 def test_unbridged_clips_are_evenly_spaced_and_cover_most_of_a_video_with_rate_changes_or_gaps(
     seconds: np.ndarray, fps: int
 ) -> None:
-    shot = choose_clips(seconds, 0, len(seconds), Cut(fps=fps, bridge_drops=False))
+    shot = choose_clips(seconds, 0, len(seconds), Cut(fps=fps, rules_off=("bridge_drops",)))
 
     for window in shot.parts:
         assert window.reason or np.diff(seconds[window.frames]) == pytest.approx(1 / window.fps, rel=1e-3)
@@ -274,7 +282,7 @@ def test_a_shorter_shot_has_the_rate_of_a_longer_one_and_no_more_frames(rate: in
 
 @pytest.mark.parametrize(
     ("options", "lengths"),
-    [({}, [29]), ({"keep_fps": False}, [49, 41]), ({"keep_rest": False}, [49]), ({"min_frames": 30}, [45])],
+    [({}, [29]), ({"rules_off": ["keep_fps"]}, [49, 41]), ({"keep_rest": False}, [49]), ({"min_frames": 30}, [45])],
 )
 def test_three_seconds_get_a_higher_rate_only_if_a_shorter_clip_is_not_wanted(options: dict, lengths: list) -> None:
     clips = choose_clips(np.arange(90) / 30, 0, 90, Cut(**options)).frames

@@ -29,7 +29,7 @@ def find_cuts(frames: np.ndarray, **options: object) -> list[int]:
     return [index for frame in frames for index in detector.add(np.ascontiguousarray(frame))] + detector.finish()
 
 
-@pytest.mark.parametrize("options", [{}, {"confirm": False}, {"detector": "content", "threshold": 27}], ids=str)
+@pytest.mark.parametrize("options", [{}, {"rules_off": ["confirm"]}, {"detector": "content", "threshold": 27}], ids=str)
 @pytest.mark.parametrize("lengths", [(9, 1), (9, 2), (1, 9), (1, 1, 9), (9, 1, 9), (9, 3, 9), (9, 1, 1, 9), (9, 2, 1)])
 def test_cuts_are_found_at_the_ends_of_a_video_and_beside_each_other(lengths: tuple[int, ...], options: dict) -> None:
     assert find_cuts(montage(*lengths), **options) == np.cumsum(lengths)[:-1].tolist()
@@ -58,7 +58,15 @@ def test_a_disturbed_last_frame_is_no_cut(disturbance: str) -> None:
 @pytest.mark.parametrize("transitions", [True, False])
 def test_short_shots_are_skipped_instead_of_joined_to_their_neighbors(transitions: bool, tmp_path: Path) -> None:
     uri = videos.write(tmp_path / "a.mp4", montage(8, 3, 12, 1), options={"qp": "0", "preset": "ultrafast"})
-    cut = Cut(frames=13, min_frames=5, fps=1000, height=48, width=64, trim_frames=0, transitions=transitions)
+    cut = Cut(
+        frames=13,
+        min_frames=5,
+        fps=1000,
+        height=48,
+        width=64,
+        trim_frames=0,
+        rules_off=() if transitions else ("transitions",),
+    )
 
     spans = screen_and_cut(video.probe(uri), without_lens_search(cut), Screen())
 

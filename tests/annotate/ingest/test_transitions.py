@@ -89,15 +89,15 @@ def test_fades_at_the_ends_of_a_video_are_cut_off(tmp_path: Path) -> None:
     assert [span.frames.tolist() for span in spans if not span.reason] == [list(range(12, 29))]
 
 
-def remove_transitions_option(dataset_folder: Path) -> None:
-    """Removes `cut.transitions` from a dataset's stored configuration, as if an earlier release had written it."""
+def remove_rules(dataset_folder: Path) -> None:
+    """Removes the cutting rules from a dataset's stored configuration, as if an earlier release had written it."""
     recipe = yaml.safe_load((dataset_folder / "recipe.yaml").read_text())
-    del recipe["cut"]["transitions"]
+    del recipe["cut"]["rules"], recipe["cut"]["rules_off"]
     (dataset_folder / "recipe.yaml").write_text(yaml.safe_dump(recipe))
 
     (path,) = dataset_folder.glob("manifest/*.jsonl")
     head, _, rest = path.read_text().partition("\n")
-    run = json.loads(head, object_hook=lambda entry: {key: entry[key] for key in entry if key != "transitions"})
+    run = json.loads(head, object_hook=lambda entry: {key: entry[key] for key in entry if not key.startswith("rules")})
     path.write_text(f"{json.dumps(run)}\n{rest}")
 
 
@@ -116,8 +116,8 @@ def test_dataset_from_before_transition_detection_keeps_its_clips_and_curate_rej
         command.worldreel("annotate", source, dataset_folder, *small, *options)
         return {clip.id: clip.frames[0] for clip in shards.read_clips(dataset_folder)}
 
-    earlier = annotate("--set=cut.transitions=false", "--set=cut.min_content=100")
-    remove_transitions_option(dataset_folder)
+    earlier = annotate("--set=cut.rules=1", "--set=cut.min_content=100")
+    remove_rules(dataset_folder)
 
     command.worldreel("curate", dataset_folder, "--set=report.previews=0", code=1)  # a flat texture has no depth
     rows = read_selection(dataset_folder).to_pylist()
@@ -126,4 +126,4 @@ def test_dataset_from_before_transition_detection_keeps_its_clips_and_curate_rej
     # Resuming and relabeling keep the same clips until the user turns the detection on.
     assert annotate("--set=cut.min_content=100") == earlier
     assert annotate("--set=cut.min_content=101", "--redo") == earlier
-    assert min(annotate("--set=cut.transitions=true", "--redo").values()) >= 7
+    assert min(annotate("--set=cut.rules=6", "--redo").values()) >= 7

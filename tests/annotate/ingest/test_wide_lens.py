@@ -65,11 +65,13 @@ def test_fisheye_clip_is_undistorted_and_can_be_reproduced_from_its_stored_mappi
 def test_uncertain_fisheye_estimate_warns_instead_of_undistorting_unless_confirm_is_off(tmp_path: Path) -> None:
     (span,) = screen_and_cut(render_fisheye_video(tmp_path, 130, crf=32), CUT, Screen())
 
-    with pytest.warns(UnreadInput, match=r"a\.mp4: may have a fisheye lens.*estimated lens, set cut\.confirm=false"):
+    with pytest.warns(
+        UnreadInput, match=r"a\.mp4: may have a fisheye lens.*estimated lens, add `--set 'cut\.rules_off=\[confirm\]'`"
+    ):
         clip = load_clip(span, CUT)
 
     assert clip.source_map.distortion_model is None
-    assert load_clip(span, CUT.changed(confirm=False)).source_map.distortion_model == "fisheye"
+    assert load_clip(span, CUT.without("confirm")).source_map.distortion_model == "fisheye"
 
 
 @pytest.fixture(scope="module")
@@ -99,7 +101,7 @@ def test_all_clips_of_a_shot_get_the_same_lens(stopping_fisheye: video.Video, tm
 
 @pytest.mark.slow
 def test_without_whole_shots_each_clip_gets_its_own_lens(stopping_fisheye: video.Video, tmp_path: Path) -> None:
-    moving, resting = load_lenses(stopping_fisheye, CUT.changed(whole_shots=False), tmp_path)
+    moving, resting = load_lenses(stopping_fisheye, CUT.without("whole_shots"), tmp_path)
 
     assert moving is not None
     assert resting is None

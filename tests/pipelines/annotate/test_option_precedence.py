@@ -16,7 +16,7 @@ SOURCE = "rooms:1"
 @pytest.fixture
 def dataset_folder(tmp_path: Path) -> str:
     """A folder in which labeling has begun with clips of 29 frames, and without cuts at transitions."""
-    saved = recipes.annotate_recipe("embedded", ["cut.frames=29", "cut.transitions=false"])
+    saved = recipes.annotate_recipe("embedded", ["cut.frames=29", "cut.rules_off=[transitions]"])
     (tmp_path / "recipe.yaml").write_bytes(config.save(saved))
     (tmp_path / "manifest").mkdir()
     (tmp_path / "manifest" / "run-000000.jsonl").touch()
@@ -74,7 +74,7 @@ def test_a_saved_option_wins_over_the_default_but_not_over_an_override(dataset_f
 def test_redo_keeps_only_the_saved_cut_options_that_the_recipe_leaves_open(dataset_folder):
     cut = resolve_recipe("embedded", [], SOURCE, dataset_folder, redo=True).cut
 
-    assert (cut.frames, cut.transitions) == (recipes.AnnotateRecipe().cut.frames, False)
+    assert (cut.frames, cut.applies("transitions")) == (recipes.AnnotateRecipe().cut.frames, False)
 
 
 def test_an_override_wins_over_the_fallback_to_the_cpu(tmp_path, monkeypatch):
@@ -90,4 +90,8 @@ def test_a_recipe_from_python_gets_the_reader_and_the_open_cut_options(dataset_f
 
     recipe = complete_recipe(requested, SOURCE, dataset_folder)
 
-    assert (recipe.source.kind, recipe.cut.transitions, recipe.cut.frames) == ("rooms", False, requested.cut.frames)
+    assert (recipe.source.kind, recipe.cut.applies("transitions"), recipe.cut.frames) == (
+        "rooms",
+        False,
+        requested.cut.frames,
+    )
