@@ -1,12 +1,14 @@
 """The reference of options and recipes, from the configuration classes."""
 
 from collections.abc import Iterator
+from functools import reduce
 from typing import Annotated, Any, get_args, get_origin
 
 from pydantic.fields import FieldInfo
 
 from worldreel.curate.checks import Checks
 from worldreel.pipelines import recipes
+from worldreel.pipelines.cli.config import SHORT_FORM
 from worldreel.pipelines.evaluate.experiments.sweep import SweepRecipe
 from worldreel.shared.config import Config, help_text
 from worldreel.shared.config.yaml_text import to_inline_yaml
@@ -22,7 +24,9 @@ ROOTS = {
     "evaluate sweep": SweepRecipe,
 }
 _INTRODUCTION = """\
-This page lists the built-in recipes and all options. [Concepts](../concepts.md#recipes-and-options) shows how to use them.
+Most users need only the twenty options below. [Concepts](../concepts.md#recipes-and-options) shows how to set them."""
+_GUIDE = """\
+The rest of this page lists the built-in recipes and all options.
 
 Some groups of options have a `kind`, which selects a method. Each method has its own section below. In an option's name, `N`
 stands for a position in a list, counted from 0. A built-in recipe may replace the defaults shown here; to see the values that
@@ -35,6 +39,8 @@ def blocks() -> Iterator[str]:
     """Yields the Markdown blocks of the reference page that lists the recipes and the options of each command."""
     yield "# Options and recipes"
     yield _INTRODUCTION
+    yield table(("Command", "Option", "Description"), _list_common_options())
+    yield _GUIDE
     yield "\n".join(f"* {link(name)}" for name in ("Built-in recipes", *(f"Options of {name}" for name in ROOTS)))
     yield from built_in_recipes.blocks()
 
@@ -44,6 +50,28 @@ def blocks() -> Iterator[str]:
         headings[root] = f"Options of {command}"
         yield f"## {headings[root]}"
         yield from _describe_group(root, None, "", headings, first_headings)
+
+
+def _list_common_options() -> Iterator[tuple[str, str, str]]:
+    """Yields the command, the path and the description of each option that `worldreel config` prints by itself."""
+    examples = {
+        "annotate": recipes.ANNOTATE["open"],
+        "curate": recipes.CURATE["default"],
+        "train": recipes.TRAIN["paper"],
+    }
+    for command, paths in SHORT_FORM.items():
+        for path in paths.split():
+            *groups, name = path.removesuffix(".kind").split(".")
+            group: Any = reduce(
+                lambda part, key: part[int(key)] if key.isdecimal() else getattr(part, key), groups, examples[command]
+            )
+            description = describe(type(group), name)
+            if path.endswith(".kind"):
+                kinds = (
+                    f"`{each.model_fields['kind'].default}`" for each in subgroups_of(type(group).model_fields[name])
+                )
+                description = f"The method: {', '.join(kinds)}."
+            yield f"`{command}`", f"`{path}`", description
 
 
 def _describe_group(

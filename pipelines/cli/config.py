@@ -10,12 +10,10 @@ from .common import MORE, app, set_option
 
 SHORT_FORM = {
     "annotate": "cut.frames cut.fps cut.height cut.width cut.max_clips_per_shot depth.kind caption.kind fleet.workers",
-    "curate": "keep best.hours licences.commercial_ok balance.by splits.validation",
-    "train": (
-        "model.base model.lora_rank batch sizes phases.0.steps phases.0.learning_rate parallel.offload logging.wandb"
-    ),
+    "curate": "min_quality drop_list licences.commercial_ok balance.by splits.validation",
+    "train": "model.base model.lora_rank batch sizes phases.0.steps phases.0.learning_rate logging.wandb",
 }
-"""The options that people change most, by command."""
+"""The options that people change most, by command. The reference of options begins with them too."""
 
 
 @app.command(rich_help_panel=MORE, example="config annotate --recipe open")
