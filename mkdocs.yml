@@ -24,6 +24,7 @@ validation:
   links: {not_found: warn, anchors: warn, unrecognized_links: warn}
 nav:
   - Get started: index.md
+  - fine-tune.md
   - install.md
   - first-gpu-hour.md
   - whole-video.md

@@ -90,6 +90,18 @@ def test_everything_in_the_reference_has_a_description(name: str) -> None:
     assert [row[1] for row in rows if not row[2 if name == "checks" else -2].strip()] == []
 
 
+def test_reference_of_options_begins_with_twenty_common_ones() -> None:
+    introduction = (ROOT / "docs" / "reference" / "options.md").read_text().partition("\n## ")[0]
+    assert len(re.findall(r"^\| `", introduction, re.MULTILINE)) == 20
+
+
+def test_the_way_from_videos_to_a_model_is_one_short_page_that_needs_no_other() -> None:
+    page = (ROOT / "docs" / "fine-tune.md").read_text()
+    assert len(page.split()) < 900
+    assert "](" not in page
+    assert "(docs/fine-tune.md)" in (ROOT / "README.md").read_text()
+
+
 def test_doc_pages_mentioned_in_the_source_code_exist() -> None:
     sources = (
         path

@@ -7,6 +7,7 @@ Unless the page makes the dataset folder `out` itself, it also gets those videos
 for a clip of `out`. No weights are downloaded, so `annotate` falls back to the recipe `embedded`.
 `tests/support/manual.py` says how a page marks commands that cannot run here. Those of docs/paper.md run on tiny
 networks; see `docs_paper`. Those of docs/first-gpu-hour.md run on the simulated GPU; see `docs_gpu_hour`.
+Those of docs/fine-tune.md run with a tiny base model; see `docs_fine_tune`.
 """
 
 import os
@@ -77,6 +78,11 @@ def check_page(page: Path, folder: Path) -> list[str]:
 
     if not (INPUTS / "out" / "selection.parquet").exists():
         write_inputs()
+    if page.name == "fine-tune.md":
+        from tests.benchmarks import docs_fine_tune
+
+        return docs_fine_tune.check(page, folder)
+
     examples = [example for example in manual.find_examples(page) if can_run(example)]
     makes_dataset = any(re.match(r"worldreel annotate \S+ out( |$)", example.command) for example in examples)
     shutil.copytree(INPUTS, folder, dirs_exist_ok=True, ignore=shutil.ignore_patterns("out") if makes_dataset else None)
