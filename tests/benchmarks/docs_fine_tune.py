@@ -22,7 +22,7 @@ SUBSTITUTES = {
 TRAIN = (
     *("model.base=base", "model.decoder=tiny", "sizes=[{frames: 9, height: 32, width: 64}]"),
     *("batch=1", "reading.workers=0", "logging.every=1"),
-    *(f"phases.{number}.steps=1" for number in range(3)),
+    *(f"phases.{number}.steps=2" for number in range(3)),
 )
 RESULTS = ("look/index.html", "out/report/index.html", "run/loss.png", "new/videos", "new/look/index.html")
 """The files that the page tells the reader to open."""
