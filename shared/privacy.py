@@ -30,7 +30,7 @@ _LOCATION = re.compile(r"(?:[\w-]+:)?(?:(?P<scheme>https?|s3|gs|file)://|/(?!/))
 _LOCATION_IN_TEXT = re.compile(
     r"""
     https?://\S*[^\s:,;.)'"]
-    | (?: (?:s3|gs|file):// | (?<![^\s(\[='"`:]) (?:\.\.?|[~*])? /(?=[^\s/]) )
+    | (?: (?:s3|gs|file)://(?=[^\s,)]) | (?<![^\s(\[='"`:]) (?:\.\.?|[~*])? /(?=[^\s/]) )
       (?: (?: (?!:\s|://)[^()\n] | \([^()/]*\) )* /(?!/) )?  # the folders, whose names may have spaces
       [^\s:,;()'"`]*
     """,

@@ -73,3 +73,8 @@ def test_the_sketch_of_a_bright_clip_stays_although_it_begins_like_a_path() -> N
 
     assert row["sketch"].startswith("/")
     assert anonymize(row) == row
+
+
+def test_a_scheme_without_an_address_is_a_word_of_the_message() -> None:
+    text = "expected a local path, file://, s3:// or gs://, or https:// for a video (or gs://)"
+    assert anonymize(text) == text
