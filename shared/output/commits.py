@@ -336,6 +336,7 @@ class Output:
             self._record.save()
         files.remove_folder(files.join(self._record.place, _STAGED))
         files.sweep(self._record.place)
+        files.sweep(os.path.dirname(self._record.place))
         if self._record.working:  # files that are changed in place are written beside their final names
             files.sweep(self.folder)
 

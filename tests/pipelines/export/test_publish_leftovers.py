@@ -1,5 +1,6 @@
 """The work that an interrupted `worldreel publish` leaves behind must not keep removed clips."""
 
+import os
 import shutil
 from pathlib import Path
 from types import ModuleType
@@ -13,6 +14,7 @@ from tests.support.workers.threads import run_annotate
 from worldreel.pipelines.export.publish import clips
 from worldreel.pipelines.maintain.remove import remove
 from worldreel.shared import shards
+from worldreel.shared.files import temporary
 
 pytestmark = pytest.mark.slow
 
@@ -75,3 +77,15 @@ def test_failed_publish_keeps_leftover_shards_that_hold_no_removed_clip(dataset:
     refusal("publish", dataset, dest, "--kept")
 
     assert len(list(dest.glob("shards/*.tar"))) == 1
+
+
+def test_publish_deletes_the_temporary_file_of_a_killed_update(dataset: Path) -> None:
+    dest = dataset.with_name("publication")
+    clips.publish(str(dataset), str(dest), codec="plain")
+    leftover = dest / ".worldreel" / temporary.name_for("lineage.json")
+    leftover.touch()
+    os.utime(leftover, (0, 0))
+
+    clips.publish(str(dataset), str(dest), codec="plain")
+
+    assert not leftover.exists()
