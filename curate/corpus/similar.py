@@ -6,12 +6,14 @@ clip stays about the same.
 """
 
 import tempfile
+from contextlib import suppress
 from typing import Any
 
 import numpy as np
 from jaxtyping import Float16, Float32, Int64, UInt64
 
 from ...shared.errors import InputError
+from ...shared.files import explain_scratch_errors
 from .search import check_size
 
 EXACT_UP_TO = 10_000
@@ -38,7 +40,9 @@ class Embeddings:
         if len(vectors):
             self._size = self._size or vectors.shape[1]
             check_size(vectors.shape[1], self._size)
-            self._file.write(vectors.astype(np.float16).tobytes())
+            with explain_scratch_errors():
+                self._file.write(vectors.astype(np.float16).tobytes())
+                self._file.flush()
             self._count += len(vectors)
         return np.arange(self._count - len(vectors), self._count)
 
@@ -58,7 +62,6 @@ class Embeddings:
         """
         original = np.full(len(ranked), len(ranked))
         if len(ranked) > 1:
-            self._file.flush()
             vectors = np.memmap(self._file, np.float16, "r", shape=(self._count, self._size))
             index = _build_faiss_index(vectors, ranked)
             for begin in range(0, len(ranked), _CHUNK):
@@ -80,7 +83,8 @@ class Embeddings:
         return np.where(original < len(ranked), original, -1)
 
     def close(self) -> None:
-        self._file.close()
+        with suppress(OSError):  # it would repeat a write that has failed
+            self._file.close()
 
 
 def _build_faiss_index(vectors: Vectors, ranked: Rows) -> Any:

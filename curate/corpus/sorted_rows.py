@@ -7,6 +7,7 @@ divided into parts by the first bits of their hash, each part is sorted by itsel
 import hashlib
 import tempfile
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import numpy as np
@@ -14,6 +15,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from jaxtyping import UInt64
 
+from ...shared.files import explain_scratch_errors
 from ...shared.shards.index import distinct_texts
 
 IN_MEMORY = 200_000
@@ -42,7 +44,8 @@ class SortedRows:
 
     def close(self) -> None:
         for writer in self._writers.values():
-            writer.close()
+            with suppress(OSError):  # it would repeat a write that has failed
+                writer.close()
         if self._folder is not None:
             self._folder.cleanup()
 
@@ -78,6 +81,7 @@ class SortedRows:
         self._num_held = 0
         return np.concatenate([hashes for hashes, _ in held]), pa.concat_tables([table for _, table in held])
 
+    @explain_scratch_errors()
     def _spill(self) -> None:
         """Moves the buffered rows into temporary files, partitioned by the leading bits of their hashes."""
         if not self._held:

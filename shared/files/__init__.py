@@ -22,7 +22,7 @@ from .reading import (
     read_up_to,
     size,
 )
-from .temporary import scratch_folder, sweep, sweep_scratch
+from .temporary import explain_scratch_errors, scratch_folder, sweep, sweep_scratch
 from .uris import absolute, has_path, is_remote, join, member, printable, split_member
 from .writing import (
     check_writable,
@@ -48,6 +48,7 @@ __all__ = [
     "check_writable",
     "exists",
     "explain_errors",
+    "explain_scratch_errors",
     "for_each",
     "has_path",
     "hash_content",

@@ -8,10 +8,12 @@ import socket
 import tempfile
 import threading
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 import psutil
 
+from ..errors import StorageError
 from .buckets import Uri, split
 
 STALE_SECONDS = 3600.0
@@ -41,6 +43,16 @@ def sweep(folder: Uri) -> None:
 def scratch_folder() -> "tempfile.TemporaryDirectory[str]":
     """Creates a local temporary folder, which `sweep_scratch` can remove if this process is killed."""
     return tempfile.TemporaryDirectory(prefix=scratch_prefix(os.getpid()))
+
+
+@contextlib.contextmanager
+def explain_scratch_errors() -> Iterator[None]:
+    """Converts an OSError of writing a temporary file to a `StorageError` that names the temporary folder."""
+    try:
+        yield
+    except OSError as error:
+        problem = f"cannot write a temporary file there: {error.strerror}"
+        raise StorageError(f"{tempfile.gettempdir()}: {problem}. Set TMPDIR to a folder with more room.") from None
 
 
 def sweep_scratch(pid: int) -> None:

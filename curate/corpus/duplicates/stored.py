@@ -12,7 +12,7 @@ import pyarrow.compute as pc
 from jaxtyping import Bool, Int64
 
 from ....shared.clip import AnnotatedClip
-from ....shared.errors import StorageError
+from ....shared.files import explain_scratch_errors
 from ....shared.process import system
 from ....shared.process.terminal import number
 from ....shared.shards import removal_searches, sketch
@@ -269,12 +269,9 @@ class StoredClips:
             return
         facts["sketch"], facts["sketch_size"] = self._sketches.tell(), len(content)
         facts["has_fixed_camera"] = has_fixed_camera(sketch.from_bytes(content, int(facts["frames"])))
-        try:
+        with explain_scratch_errors():
             self._sketches.write(content)
             self._sketches.flush()
-        except OSError as error:
-            problem = f"cannot write a temporary file there: {error.strerror}"
-            raise StorageError(f"{tempfile.gettempdir()}: {problem}. Set TMPDIR to a folder with more room.") from None
 
 
 def _downscale(clip: AnnotatedClip) -> Footage:
