@@ -4,7 +4,6 @@ The length of a video is not enough: fast motion raises the frame rate of its cl
 their bytes. So the first few videos are really cut, and the others are assumed to differ from their length alike.
 """
 
-import contextlib
 import warnings
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -47,6 +46,8 @@ class Prediction:
 
     by_video: list[ClipCount]
     basis: str
+    first_error: str = ""
+    """Why the first unreadable video could not be read."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -77,14 +78,18 @@ def predict(entries: Sequence[Entry], recipe: AnnotateRecipe) -> Prediction:
 
     by_length: dict[int, ClipCount] = {}
     by_cutting: dict[int, ClipCount] = {}
+    first_error = ""
     for index, entry in enumerate(entries):
-        with contextlib.suppress(ValueError), warnings.catch_warnings(action="ignore", category=UnreadInput):
-            footage = _open_footage(entry, recipe)
-            count = footage.count_by_length()
-            num_usable = sum(cut_count.clips > 0 for cut_count in by_cutting.values())
-            if count.clips and num_usable < _CUT_VIDEOS:
-                by_cutting[index] = _count_by_cutting(footage, recipe)
+        try:
+            with warnings.catch_warnings(action="ignore", category=UnreadInput):
+                footage = _open_footage(entry, recipe)
+                count = footage.count_by_length()
+                num_usable = sum(cut_count.clips > 0 for cut_count in by_cutting.values())
+                if count.clips and num_usable < _CUT_VIDEOS:
+                    by_cutting[index] = _count_by_cutting(footage, recipe)
             by_length[index] = count
+        except ValueError as error:
+            first_error = first_error or str(error)
 
     counts = [ClipCount()] * len(entries)
     if by_cutting:
@@ -98,7 +103,7 @@ def predict(entries: Sequence[Entry], recipe: AnnotateRecipe) -> Prediction:
         f"The number of clips is estimated from the length of {number(len(entries), 'video')}, "
         f"and by cutting up to {_CUT_SECONDS:g} s of {number(len(by_cutting), 'video')}."
     )
-    return Prediction(counts, basis)
+    return Prediction(counts, basis, first_error)
 
 
 def _count_in_scene(dataset: Dataset, entry: Entry, cut: Cut) -> ClipCount:

@@ -113,7 +113,8 @@ def estimate(
         predictions = clip_counts.predict(sample, recipe)
         usable_videos = [entry for entry, count in zip(sample, predictions.by_video) if count.clips]
         if not usable_videos:
-            raise SampleError(f"{source}: no sampled video is readable, long enough and suitable for labeling")
+            example = f". For example, {predictions.first_error}" if predictions.first_error else ""
+            raise SampleError(f"{source}: no sampled video is readable, long enough and suitable for labeling{example}")
         sample_clips = sum(count.clips for count in predictions.by_video)
         sample_frames = sum(count.frames for count in predictions.by_video)
         num_clips = num_videos * sample_clips / len(sample)

@@ -71,7 +71,9 @@ def annotate(
     dry_run: Annotated[
         bool,
         typer.Option(
-            "--dry-run", help="Write nothing. List the labeling stages, and estimate time, disk space and downloads."
+            "--dry-run",
+            help="Write nothing. List the labeling stages, and estimate time, disk space and downloads. "
+            "For that, it cuts a few videos and labels one trial clip.",
         ),
     ] = False,
 ) -> None:

@@ -11,6 +11,8 @@ from huggingface_hub import constants
 
 from tests.support import scene
 from tests.support.command import KNOWN_FOCAL, TINY, refusal, terminal_output, worldreel
+from tests.support.videos import numbered
+from tests.support.videos import write as write_video
 from worldreel.pipelines import recipes
 from worldreel.pipelines.annotate import overview
 from worldreel.shared import shards
@@ -168,3 +170,9 @@ def test_dry_run_only_warns_if_the_list_can_be_read_but_its_sample_gives_no_fore
     (tmp_path / "walk.mp4").write_text("no video")
     (tmp_path / "list.csv").write_text("video\nwalk.mp4\n")
     assert "no forecast" in terminal_output("annotate", tmp_path / "list.csv", tmp_path / "out", *EMBEDDED, "--dry-run")
+
+
+def test_dry_run_names_the_limit_that_its_sample_exceeds(tmp_path: Path) -> None:
+    write_video(tmp_path / "wide.mp4", numbered(2, 16, 8194))
+    printed = terminal_output("annotate", tmp_path / "wide.mp4", tmp_path / "out", *EMBEDDED, "--dry-run")
+    assert re.search("no forecast .*wide.mp4.*8,?192", printed)
