@@ -12,6 +12,7 @@ from jaxtyping import Float, Float64, Int64
 from torch import Tensor, nn
 
 from ...shared.errors import InputError
+from ...shared.process import messages
 from ..config import ModelConfig, TextConfig
 from ..data.noise import Noise
 from ..encoding import latents, text_encoders
@@ -304,11 +305,19 @@ def network_config(kind: Any, folder: str | Path, subfolder: str) -> dict[str, A
 @contextmanager
 def _explain_missing(folder: str | Path, subfolder: str) -> Iterator[None]:
     """Turns an OSError from loading a model into a short InputError, and silences the hub client's retry warnings."""
+    from huggingface_hub.errors import LocalEntryNotFoundError
+
     hub_logger = logging.getLogger("huggingface_hub")
     level = hub_logger.level
     hub_logger.setLevel(logging.ERROR)
     try:
         yield
+    except LocalEntryNotFoundError:
+        fetch = messages.command("tools", "weights", "fetch", "--recipe", "train:tiny", "--set", f"model.base={folder}")
+        raise InputError(
+            f"{folder}: is not on this machine, and the Hugging Face Hub cannot be reached. A dry run needs it too. "
+            f"Download it with {fetch} when you have access, or pass a copy with `--set model.base=FOLDER`."
+        ) from None
     except OSError as error:
         reason = str(error).splitlines()[0]
         raise InputError(

@@ -1,5 +1,7 @@
 """`worldreel tools weights` downloads and checks the base model of a training recipe."""
 
+import re
+import shlex
 import shutil
 import time
 
@@ -41,6 +43,20 @@ def test_downloaded_base_model_loads_offline(hub, monkeypatch):
 
     assert "not downloaded" not in worldreel("tools", "weights", "check", "--recipe=wan-2.2")
     assert "transformer" not in loading.build(WAN.changed(decoder="tiny")).new_parts
+
+
+@pytest.mark.slow
+def test_a_dry_run_without_the_hub_names_a_command_that_lets_it_work(hub, tmp_path, monkeypatch):
+    options = ("--recipe=wan-2.2", "--set=sizes=[{frames: 9, height: 32, width: 32}]", "--set=model.decoder=tiny")
+    command = ("train", "rooms:1", tmp_path / "run", *options, "--dry-run")
+    monkeypatch.setattr(constants, "HF_HUB_OFFLINE", True)
+    (fetch,) = re.findall("Hugging Face Hub cannot be reached.*`worldreel ([^`]*)`", refusal(*command))
+
+    monkeypatch.setattr(constants, "HF_HUB_OFFLINE", False)
+    worldreel(*shlex.split(fetch))
+    monkeypatch.setattr(constants, "HF_HUB_OFFLINE", True)
+
+    assert "Memory" in worldreel(*command)
 
 
 @pytest.mark.slow
