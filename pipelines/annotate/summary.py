@@ -74,11 +74,9 @@ class Summary:
         messages.result(str(self), *messages.table([*self.formats, *explanations]))
 
         status_command = messages.command("status", self.out)
-        if self.failed:
-            noun = "clip or video" if self.failed == 1 else "clips or videos"
-            messages.warning(
-                f"{self.failed} {noun} could not be labeled. Run {status_command} to see why.", RETRY_ADVICE
-            )
+        if failed := self.failed - sum(self.gone_failures):
+            noun = "clip or video" if failed == 1 else "clips or videos"
+            messages.warning(f"{failed} {noun} could not be labeled. Run {status_command} to see why.", RETRY_ADVICE)
         if self.bad_rows:
             messages.warning(
                 f"{number(self.bad_rows, 'row')} of the list could not be used. Run {status_command} to see why."

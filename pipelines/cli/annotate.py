@@ -80,7 +80,8 @@ def annotate(
     """Cut videos into clips, label them, and write WebDataset shards. Run it again to resume."""
     with heap.importing():
         from ...shared import output
-        from ...shared.files import url_secrets
+        from ...shared.errors import InputError
+        from ...shared.files import lock, url_secrets
         from ...shared.output import kinds
         from ..annotate import captions, options, run
         from ..dataset import manifest
@@ -105,19 +106,25 @@ def annotate(
             show(source, out, config, limit=limit, address=address, video_folder=video_folder, split=split)
             return
 
-        summary = run.annotate(
-            source,
-            out,
-            config,
-            inline=inline,
-            address=address,
-            retry=retry,
-            changed=changed,
-            redo=redo,
-            limit=limit,
-            video_folder=video_folder,
-            split=split,
-        )
+        try:
+            summary = run.annotate(
+                source,
+                out,
+                config,
+                inline=inline,
+                address=address,
+                retry=retry,
+                changed=changed,
+                redo=redo,
+                limit=limit,
+                video_folder=video_folder,
+                split=split,
+            )
+        except lock.Locked as error:
+            raise InputError(
+                f"{error}. Several jobs cannot label into one dataset folder. To use several machines, run one "
+                "command with `--address`, or submit pipelines/slurm.sh once (see docs/clusters.md)."
+            ) from None
         with messages.warnings_last():
             summary.report()
             undescribed_clips = captions.report_missing(out, config.plan)

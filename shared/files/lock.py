@@ -40,6 +40,10 @@ _OBJECT_BYTES = 1000
 """The fixed size of a heartbeat file. A reader may fetch the size before an update, and the content after it."""
 
 
+class Locked(InputError):
+    """Another process holds the lock of a folder."""
+
+
 class Lock:
     """A context manager that gives one process exclusive write access to a folder on a disk or in a bucket.
 
@@ -91,10 +95,10 @@ def _is_alive(uri: str) -> bool:
     return not stamps.is_older(stamps.read(uri), time.time() - 2 * STALE_SECONDS)
 
 
-def _make_locked_error(folder: str, holder: dict[str, Any]) -> InputError:
+def _make_locked_error(folder: str, holder: dict[str, Any]) -> Locked:
     where = "" if holder.get("host") == socket.gethostname() else f" on {holder.get('host')}"
     process = f" (process {holder.get('pid')}{where})" if holder else ""
-    return InputError(f"{folder}: another command is at work here{process}; wait for it, or end it")
+    return Locked(f"{folder}: another command is at work here{process}; wait for it, or end it")
 
 
 class _DiskLock:

@@ -89,18 +89,32 @@ class Display:
 
 def warn_of_crop(clip: ListedClip, cut: Cut, reported_share: float = 0.0) -> float:
     """Says how much of each frame a clip leaves out, and how to avoid that. Returns the last reported share."""
-    height, width = clip_size(*clip.shown_size, cut)
-    aspect_ratios = width / height, clip.shown_size[1] / clip.shown_size[0]
-    share = 1 - min(aspect_ratios) / max(aspect_ratios)
+    share = _measure_crop(clip, cut)
     if share < reported_share + _NOTABLE_CROP:
         return reported_share
 
-    fitting_height = 2 * round(cut.width * min(clip.shown_size) / max(clip.shown_size) / 2)
-    messages.warning(
-        f"Clips of {height}x{width} pixels crop {share:.0%} of each frame of {clip.row['source']}. "
-        f"In a new dataset folder, `--set cut.height={fitting_height}` fits this shape, but can crop other shapes more."
-    )
+    height, width = clip_size(*clip.shown_size, cut)
+    finding = f"Clips of {height}x{width} pixels crop {share:.0%} of each frame of {clip.row['source']}."
+
+    # Video models need multiples of 16, and all videos of about one shape should get the same advice.
+    exact_height = cut.width * min(clip.shown_size) / max(clip.shown_size)
+    for multiple in (16, 2):
+        fitting_height = max(multiple * round(exact_height / multiple), 16)
+        if _measure_crop(clip, cut.changed(height=fitting_height)) < _NOTABLE_CROP:
+            messages.warning(
+                f"{finding} In a new dataset folder, `--set cut.height={fitting_height}` fits this shape, "
+                "but can crop other shapes more."
+            )
+            return share
+    messages.status(finding)
     return share
+
+
+def _measure_crop(clip: ListedClip, cut: Cut) -> float:
+    """Returns the share of each frame that a clip of this video leaves out."""
+    height, width = clip_size(*clip.shown_size, cut)
+    aspect_ratios = width / height, clip.shown_size[1] / clip.shown_size[0]
+    return 1 - min(aspect_ratios) / max(aspect_ratios)
 
 
 def _describe_counts(progress: Progress) -> str:

@@ -13,12 +13,16 @@ from tests.support.curation import row, write
 from tests.support.miniatures import drawing
 from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
+from worldreel.annotate.ingest.cut_list import ListedClip
+from worldreel.annotate.ingest.options import Cut
 from worldreel.pipelines import recipes
 from worldreel.pipelines.annotate import options, pools
+from worldreel.pipelines.annotate.scheduling import display
 from worldreel.pipelines.annotate.summary import Summary
 from worldreel.pipelines.dataset import manifest
-from worldreel.shared import files, shards
+from worldreel.shared import files, output, shards
 from worldreel.shared.errors import InputError, StorageError
+from worldreel.shared.output import kinds
 from worldreel.shared.process import messages
 from worldreel.shared.shards import codecs
 
@@ -209,6 +213,22 @@ def test_the_progress_names_the_running_stage(option: str, tmp_path: Path, monke
     assert stages >= {"flow", "cameras", "scores"} if option == "--inline" else stages
     assert not re.search("packing a shard:", printed)
     assert "crop" not in printed.replace(str(tmp_path), "")
+
+
+def test_a_second_job_is_told_how_several_machines_label_one_dataset(tmp_path: Path) -> None:
+    with output.write(tmp_path / "out", kinds.ANNOTATION):
+        printed = terminal_output("annotate", "rooms:1", tmp_path / "out", *OPTIONS, code=1)
+    assert re.search("another command is at work here.*--address.*slurm.sh", printed)
+
+
+@pytest.mark.parametrize(
+    ("shown_size", "height", "width", "advice"),
+    [((480, 854.0), 240, 368, "208"), ((720, 1280.0), 480, 720, "400"), ((72, 128.0), 48, 64, "36")],
+)
+def test_the_advised_height_suits_a_video_model_if_it_can(shown_size, height, width, advice, caplog) -> None:
+    clip = ListedClip(clip_id="a", reason="", row={"source": "a.mp4"}, uri="", number=0, shown_size=shown_size)
+    display.warn_of_crop(clip, Cut(height=height, width=width))
+    assert re.findall(r"cut.height=(\d+)", caplog.text) == [advice]
 
 
 @pytest.mark.slow

@@ -204,7 +204,9 @@ def test_videos_of_another_source_are_not_missing(out: Path, tmp_path: Path, cap
 
 
 @pytest.mark.parametrize("gone", ["file", "row", "listed file", "file with a failed clip"])
-def test_failure_whose_input_has_left_the_source_no_longer_counts(source: Path, tmp_path: Path, gone: str) -> None:
+def test_failure_whose_input_has_left_the_source_no_longer_counts(
+    source: Path, tmp_path: Path, gone: str, capsys: Capture
+) -> None:
     out = tmp_path / "out"
     (listed := source / "list.txt").write_text("a.mp4\nb.mp4\n")
     if gone == "file with a failed clip":
@@ -224,6 +226,9 @@ def test_failure_whose_input_has_left_the_source_no_longer_counts(source: Path, 
 
     summary.refuse_many_failures()
     assert summary.failed == (gone != "file")
+    capsys.readouterr()
+    summary.report()
+    assert "--retry" not in capsys.readouterr().err
 
 
 def test_redo_and_retry_do_not_lose_the_clips_of_a_missing_video(source: Path, tmp_path: Path, capsys: Capture) -> None:
