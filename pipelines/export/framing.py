@@ -18,11 +18,6 @@ from ...shared.process.terminal import number
 from ...shared.source_map import SourceMap, Window
 from .shots.lens import sample_image
 
-_RELABEL_ADVICE = (
-    "annotate into a new folder with the aspect ratio of your videos, "
-    "such as `--set cut.height=216 --set cut.width=384` for 16:9 or 9:16"
-)
-
 
 @dataclass(frozen=True, kw_only=True)
 class SizeChoice:
@@ -42,7 +37,8 @@ def parse_size(text: str, *, allows_whole: bool) -> SizeChoice:
     if is_whole and not allows_whole:
         raise InputError(
             f"--size {text}: this format needs labels at every pixel, but the cropped margins have none. "
-            f"Use --format realestate10k, colmap, colmap-pinhole or nerfstudio, or {_RELABEL_ADVICE}."
+            "Use --format realestate10k, colmap, colmap-pinhole or nerfstudio, "
+            "or annotate into a new folder with the `cut.height` that `annotate` suggests for your videos."
         )
     if text in ("source", "stored", "whole"):
         return SizeChoice(is_stored=text == "stored", is_whole=is_whole)
@@ -153,25 +149,25 @@ def show_cropping(counts: dict[Cropping, int], size: SizeChoice, *, allows_whole
     worst = Cropping(*map(max, zip(*counts)))
     up_to = "Up to " if len(counts) > 1 else ""
 
+    remedy = ""
     if size.is_whole:
-        remedy = "Only the source video has it, and that could not be read."
+        remedy = " Only the source video has it, and that could not be read."
     elif allows_whole:
         value = f"whole:{size.pixels[1]}x{size.pixels[0]}" if size.pixels else "whole"
-        remedy = f"To keep it, export to a new folder with `--size {value}`. Masks, if any, exclude that part."
-    else:
-        remedy = f"To keep it, {_RELABEL_ADVICE}."
+        remedy = f" To keep it, export to a new folder with `--size {value}`."
 
     # A size with the aspect ratio of the video crops nothing once the first cause is removed.
     size_remedy = "" if worst.labeling else " To keep it, leave out WIDTHxHEIGHT."
     causes = (
-        (worst.labeling, f"was cropped for labeling. {remedy}"),
+        (worst.labeling, f"was cropped for labeling.{remedy}"),
         (worst.aspect_ratio, f"is cropped because --size has another aspect ratio than the frames.{size_remedy}"),
         (worst.undistortion, "is lost at the borders when the lens distortion is removed."),
     )
+    causes = [(percent, cause) for percent, cause in causes if percent]
 
-    say = messages.warning if worst.labeling or worst.aspect_ratio else messages.note
     clips = number(sum(counts.values()), "clip")
-    say(
-        f"The frames of {clips} leave out {up_to.lower()}{max(map(sum, counts))}% of the source's image.",
-        *(f"{up_to}{percent}% {cause}" for percent, cause in causes if percent),
-    )
+    finding = f"The frames of {clips} leave out {up_to.lower()}{max(map(sum, counts))}% of the source's image"
+    if len(causes) == 1:
+        messages.status(f"{finding}, which {causes[0][1]}")
+    else:
+        messages.status(" ".join([f"{finding}.", *(f"{up_to}{percent}% {cause}" for percent, cause in causes)]))

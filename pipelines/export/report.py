@@ -1,7 +1,7 @@
 """Counts what became of the clips of an export, and tells the user."""
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from ...shared import files, scale
@@ -14,7 +14,7 @@ from .descriptions import DESCRIPTIONS, Description
 from .folder import SPLITS
 from .framing import Cropping, SizeChoice, show_cropping
 from .request import ALL_ADVICE
-from .sequence import Format
+from .sequence import SUMMARY_LINES, Format
 
 REDO_ADVICE = "or add --redo to replace the existing files"
 _MAX_SHOWN = 10
@@ -34,6 +34,7 @@ class ExportReport:
     deleted_ids: set[str] = field(default_factory=set)
     remaining: int = 0
     notes: list[str] = field(default_factory=list)
+    summary_lines: Counter[str] = field(default_factory=Counter)
     breaks: dict[str, str] = field(default_factory=dict)
     """Where and why a new piece of a video begins, by the ID of its first clip."""
     method_notes: dict[str, str] = field(default_factory=dict)
@@ -76,8 +77,9 @@ class ExportReport:
                 self.distorted += count
             if method_note := world.get("note"):
                 self.method_notes[world["name"]] = method_note
+            warnings = sort_notes(sequence["name"], sequence["notes"], self.summary_lines)
             if len(self.notes) <= _MAX_SHOWN:
-                self.notes += (f"{sequence['name']}: {note}" for note in sequence["notes"])
+                self.notes += warnings
 
     def show(self, to: str, format_: Format, size: SizeChoice) -> None:
         """Prints the summary and the warnings of an export. Raises InputError if the export is incomplete or empty."""
@@ -90,20 +92,21 @@ class ExportReport:
             messages.result(f"The folder also holds {number(self.remaining, 'clip')} from earlier exports.")
         self.show_deletions()
 
-        self._show_warnings(to)
+        show_summary_lines(self.summary_lines)
         show_cropping(self.croppings, size, allows_whole=format_.allows_whole)
+        show_units(self.scale_sources)
+        if self.held_out:
+            messages.status(
+                f"{files.join(to, SPLITS)} marks {number(self.held_out, 'clip')} as held out for validation or testing."
+            )
+
+        self._show_warnings(to)
         if self.distorted and "cameras" in format_.requires:
             show_distortion(self.distorted)
         if self.breaks:
             messages.note(*_format_reasons(self.breaks))
         if self.method_notes:
             messages.note(*_format_reasons(self.method_notes))
-        show_units(self.scale_sources)
-        if self.held_out:
-            messages.note(
-                f"{files.join(to, SPLITS)} marks {number(self.held_out, 'clip')} as held out for validation or testing."
-            )
-
         self._raise_if_incomplete(to)
 
     def show_deletions(self) -> None:
@@ -160,11 +163,26 @@ class ExportReport:
             messages.warning("These clips failed:", *_format_reasons(self.failures))
 
 
+def sort_notes(name: str, notes: Iterable[str], summary_lines: Counter[str]) -> list[str]:
+    """Counts the notes of a sequence that need no action in `summary_lines`, and returns the others as warnings."""
+    warnings = []
+    for note in notes:
+        if lines := [line for ending, line in SUMMARY_LINES.items() if note.endswith(ending)]:
+            summary_lines.update(lines)
+        else:
+            warnings.append(f"{name}: {note}")
+    return warnings
+
+
+def show_summary_lines(summary_lines: Counter[str]) -> None:
+    for line, count in summary_lines.items():
+        messages.status(line.format(number(count, "clip")))
+
+
 def show_filtered(reasons: Counter[str]) -> None:
     """Prints how many clips the filters left out, for each reason."""
-    messages.result(*(f"Left out {number(count, 'clip')}: {reason}." for reason, count in reasons.most_common()))
-    if reasons[NOT_KEPT]:
-        messages.note(ALL_ADVICE)
+    for reason, count in reasons.most_common():
+        messages.result(f"Left out {number(count, 'clip')}: {reason}." + f" {ALL_ADVICE}" * (reason == NOT_KEPT))
 
 
 def show_distortion(num_clips: int) -> None:
@@ -177,10 +195,9 @@ def show_distortion(num_clips: int) -> None:
 
 
 def show_units(counts: Mapping[scale.ScaleSource, int]) -> None:
-    """Prints the units of the written clips. Meters that are only a guess get a warning."""
-    for source in sorted(counts, key=lambda source: source != "network"):
-        say = messages.warning if source == "network" else messages.note
-        say(f"Lengths in {number(counts[source], 'clip')} are in {scale.describe_unit(source)}.")
+    """Prints the units of the written clips."""
+    for source in sorted(counts):
+        messages.status(f"Lengths in {number(counts[source], 'clip')} are in {scale.describe_unit(source)}.")
 
 
 def _format_reasons(reasons: Mapping[str, str]) -> list[str]:

@@ -12,7 +12,7 @@ from ...shared.errors import InputError
 from ..common.clip_filter import ClipFilter, describe_left_out
 from . import shots
 
-ALL_ADVICE = "To include the clips whose labels failed a check, add --all."
+ALL_ADVICE = "To include the clips whose labels failed a check, add `--all`."
 
 
 class NoClipPasses(InputError):

@@ -25,7 +25,7 @@ from .formats import single
 from .framing import parse_size, show_cropping
 from .origin import SourceDataset
 from .provenance import Provenance, compare
-from .report import REDO_ADVICE, ExportReport, show_distortion, show_units
+from .report import REDO_ADVICE, ExportReport, show_distortion, show_summary_lines, show_units, sort_notes
 from .request import ExportRequest, NoClipPasses
 from .sequence import ExportSequence
 from .source import SourceReader
@@ -72,14 +72,18 @@ def export(
 
     messages.result_path(to, f"Exported {sequence.name} with all its labels to {to}.")
     show_deleted({clip_id for export in earlier for clip_id in export.clip_ids} - provenance.clip_ids, "this export")
+    summary_lines = Counter[str]()
+    warnings = sort_notes(sequence.name, sequence.notes, summary_lines)
+    show_summary_lines(summary_lines)
+    show_cropping({sequence.cropping: len(rows)}, size_choice, allows_whole=False)
+    show_units({sequence.shot.scale_source: len(rows)})
+
     if clip_id is not None:
         _warn_if_dropped(origin, resolve_id(dataset_folder, clip_id))
-    for note in sequence.notes:
-        messages.warning(f"{sequence.name}: {note}")
-    show_cropping({sequence.cropping: len(rows)}, size_choice, allows_whole=False)
+    for warning in warnings:
+        messages.warning(warning)
     if sequence.k1:
         show_distortion(len(rows))
-    show_units({sequence.shot.scale_source: len(rows)})
     if edited_uris:
         raise InputError(f"{to}: still shows a removed clip, for example in {edited_uris[0]}. Delete those files.")
     return Path(to)

@@ -21,6 +21,13 @@ from .shots import Shot
 from .source import SourceReader
 
 PARTS = ("rgb", "overlay", "cameras", "depth", "flow.forward", "motion.dynamic", "motion.sky", "motion.instances")
+_CUT = "because `curate` excluded the rest"
+_NOT_FROM_SOURCE = "because its source cannot be read again"
+SUMMARY_LINES = {
+    _CUT: "Of {}, only the frames that `curate` kept are exported.",
+    _NOT_FROM_SOURCE: "The frames of {} come from the shards, because there is no video to read them from.",
+}
+"""The endings of the notes that need no action, each with the line of the summary that counts them."""
 
 
 class MissingLabels(InputError):
@@ -130,7 +137,7 @@ class ExportSequence:
         for row in shot.rows:
             if longest_kept_range(row):
                 frames = f"frames {row['first_frame']} to {row['last_frame']} of the source"
-                self.notes.append(f"clip {row['clip_id']} was cut to {frames}, because `curate` excluded the rest")
+                self.notes.append(f"clip {row['clip_id']} was cut to {frames}, {_CUT}")
         if (len(shot.rows) > 1 or not first_clip.has_one_rate) and not shot.is_evenly_timed:
             self.notes.append(
                 f"the frames of this shot are unevenly spaced in time, at a mean of {self.fps:g} fps; "
@@ -215,10 +222,9 @@ class ExportSequence:
     def _fall_back_to_stored_frames(self, error: InputError) -> None:
         self._sources = None
         self._source_error = error
-        advice = " Restore the video and repeat the command." if self._has_video else ""
+        cause = f" ({error}). Restore the video and repeat the command." if self._has_video else ""
         self.notes.append(
-            "the frames come from the shards, which may have a lower resolution, because its source cannot be read "
-            f"again ({error}).{advice}"
+            f"the frames come from the shards, which may have a lower resolution, {_NOT_FROM_SOURCE}{cause}"
         )
 
 

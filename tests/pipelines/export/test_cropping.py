@@ -60,18 +60,18 @@ def read_first_image(export_folder: Path, kind: str = "images") -> np.ndarray:
         ("--format=realestate10k", 25, {"`--size whole`"}),
         ("--format=realestate10k --size=100x32", 70, {"`--size whole:100x32`", "another aspect ratio"}),
         ("--format=realestate10k --size=whole:100x30", 50, {"another aspect ratio", "WIDTHxHEIGHT"}),
-        ("--format=npz --no-motion --size=stored", 25, {"cut.width"}),
-        ("", 25, {"cut.width"}),
+        ("--format=npz --no-motion --size=stored", 25, set()),
+        ("", 25, set()),
     ],
 )
 def test_new_and_repeated_exports_report_the_cropped_share_with_its_remedies(
     dataset: Path, tmp_path: Path, options: str, percent: int, remedies: set[str]
 ) -> None:
-    known_remedies = ("`--size whole`", "`--size whole:100x32`", "another aspect ratio", "WIDTHxHEIGHT", "cut.width")
+    known_remedies = ("`--size whole`", "`--size whole:100x32`", "another aspect ratio", "WIDTHxHEIGHT", "cut.height")
     for _ in range(2):
         printed = export(dataset, tmp_path, *options.split())
 
-        assert f"warning: The frames of 1 clip leave out {percent}% of the source's image." in printed
+        assert f"\nThe frames of 1 clip leave out {percent}% of the source's image" in printed
         assert {remedy for remedy in known_remedies if remedy in printed} == remedies
 
 
@@ -121,12 +121,12 @@ def test_whole_export_without_the_video_has_the_stored_frames_and_says_so(clip: 
     printed = export(dataset, tmp_path / "to", "--format=colmap", "--size=whole", "--redo")
 
     assert read_first_image(tmp_path / "to").shape[:2] == STORED
-    assert "25% was cropped for labeling. Only the source video has it" in printed
+    assert "which was cropped for labeling. Only the source video has it" in printed
 
 
 @pytest.mark.parametrize("options", [["--format=vipe"], []])
 def test_formats_with_labels_at_every_pixel_refuse_the_whole_image(
     dataset: Path, tmp_path: Path, options: list[str]
 ) -> None:
-    assert "cut.width" in refusal("export", dataset, "--size=whole", "--to", tmp_path / "to", *options)
+    assert "cut.height" in refusal("export", dataset, "--size=whole", "--to", tmp_path / "to", *options)
     assert not (tmp_path / "to").exists()

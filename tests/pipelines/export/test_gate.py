@@ -80,7 +80,7 @@ def test_copy_follows_the_selection_and_all_adds_only_the_clips_with_failed_labe
     assert copied_ids() == {"clip0", "clip1", "clip2"}
     fail_one_and_drop_another()
 
-    assert "add --all" in run()
+    assert "add `--all`" in run()
     assert copied_ids() == {"clip0"}
 
     assert "Left out 1 clip: dropped by a filter" in run("--all")
@@ -309,7 +309,7 @@ def test_copy_is_not_emptied_because_the_labels_of_all_its_clips_fail(run: Comma
     run()
     curate()
 
-    assert "add --all" in run(code=1)
+    assert "add `--all`" in run(code=1)
     assert copied_ids() == {"clip0", "clip1", "clip2"}
 
 

@@ -283,6 +283,7 @@ def test_a_clip_that_never_had_a_video_is_exported_without_advice_to_restore_it(
     printed = export(out, tmp_path / "to")
 
     assert "Restore" not in printed
+    assert "warning" not in printed
     assert ("come from the shards" in printed) == (kind != "generated")
 
 

@@ -15,7 +15,7 @@ from worldreel.shared import shards
 pytestmark = pytest.mark.slow
 
 SCORES = {"measured": {}, "checked": {"depth_size_ratio": 1.1}, "network": {"is_scale_guessed": 1.0}, "arbitrary": {}}
-WARNING = "warning: Lengths in 1 clip are in meters as guessed"
+GUESS = "Lengths in 1 clip are in meters as guessed"
 
 
 @pytest.fixture
@@ -31,23 +31,21 @@ def out(tmp_path: Path) -> Path:
     return tmp_path / "out"
 
 
-def test_export_records_where_the_metric_scale_comes_from_and_warns_if_it_is_guessed(out: Path, tmp_path: Path) -> None:
+def test_export_records_where_the_metric_scale_comes_from_and_says_if_it_is_guessed(out: Path, tmp_path: Path) -> None:
     to = tmp_path / "to"
-    assert WARNING in terminal_output("export", out, "--format=npz", "--no-motion", "--workers=1", "--to", to)
+    assert GUESS in terminal_output("export", out, "--format=npz", "--no-motion", "--workers=1", "--to", to)
     for name in SCORES:
         assert json.loads((to / f"exported/{name}.json").read_text())["sequences"][0]["scale_source"] == name
         with np.load(to / f"{name}.npz") as arrays:
             assert arrays["scale_source"] == name
             assert arrays["metric"] == (name != "arbitrary")
 
-    assert WARNING in terminal_output("export", out, "network", "--to", tmp_path / "one")
+    assert GUESS in terminal_output("export", out, "network", "--to", tmp_path / "one")
     assert json.loads((tmp_path / "one/transforms.json").read_text())["scale_source"] == "network"
 
 
-def test_publish_records_where_the_metric_scale_comes_from_and_warns_if_it_is_guessed(
-    out: Path, tmp_path: Path
-) -> None:
-    assert WARNING in terminal_output("publish", out, tmp_path / "to")
+def test_publish_records_where_the_metric_scale_comes_from_and_says_if_it_is_guessed(out: Path, tmp_path: Path) -> None:
+    assert GUESS in terminal_output("publish", out, tmp_path / "to")
     (path,) = tmp_path.glob("to/shards/*.tar")
     with tarfile.open(path) as tar:
         for name in SCORES:
