@@ -99,7 +99,7 @@ def _show_outcome(outcome: loop.Outcome, run_folder: str) -> None:
     messages.result(outcome.message, *status.describe_decoder(outcome.decoder_errors))
     if (curves := paths.of(run_folder) / "loss.png").exists():
         messages.result(f"Loss curves: {curves}")
-    status.warn_about_decoder(outcome.decoder_errors)
+    status.warn_about_decoder(outcome.decoder_errors, outcome.step)
 
 
 def cache_text(dataset_folder: str, folder: str, recipe: TrainRecipe) -> None:

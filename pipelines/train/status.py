@@ -21,6 +21,8 @@ from ...train.run.monitoring import baseline, clip_images, log, waiting
 
 _ORDINARY = ("start", "stopped", "finished")
 _OF_CACHE = ("caching", "encoding", "encoded")
+_TRIAL_STEPS = 100
+"""A run of at most so many steps is a trial, which is not expected to learn anything."""
 _PROBLEMS = {
     "corrupt": "Clips that could not be read",
     "spike_skipped": "Steps that were skipped because of a gradient spike",
@@ -63,10 +65,13 @@ def describe_decoder(lines: Sequence[str]) -> list[str]:
     return [line.capitalize() for line in lines if baseline.NOT_LEARNED not in line]
 
 
-def warn_about_decoder(lines: Sequence[str]) -> None:
-    """Warns about the outputs that the decoder has not learned, given the lines of `baseline.describe`."""
-    if problems := [f"{line.capitalize()}." for line in lines if baseline.NOT_LEARNED in line]:
-        messages.warning(f"{' '.join(problems)} It needs more steps or more data to learn these outputs.")
+def warn_about_decoder(lines: Sequence[str], num_steps: int) -> None:
+    """Reports the outputs that the decoder has not learned, given the lines of `baseline.describe`."""
+    problems = " ".join(f"{line.capitalize()}." for line in lines if baseline.NOT_LEARNED in line)
+    if problems and num_steps <= _TRIAL_STEPS:
+        messages.result(f"{problems} That is normal after so few steps.")
+    elif problems:
+        messages.warning(f"{problems} It needs more steps or more data to learn these outputs.")
 
 
 def facts(run_folder: AnyPath) -> dict[str, Any]:
@@ -190,7 +195,7 @@ def _warn_about_problems(run_folder: AnyPath, status: dict[str, Any]) -> None:
     problems = [f"{text}: {status['events'][kind]}" for kind, text in _PROBLEMS.items() if kind in status["events"]]
     if problems:
         messages.warning(f"The run has had these problems, which {run_folder}/events.jsonl describes:", *problems)
-    warn_about_decoder(status["outputs"])
+    warn_about_decoder(status["outputs"], status["step"])
     for step in status["kept"]:
         messages.note(
             f"The checkpoint of step {step} is kept, because the run diverged after it. "

@@ -7,9 +7,12 @@ import pytest
 
 from tests.support.command import terminal_output, worldreel
 from worldreel.pipelines.train import status
+from worldreel.pipelines.train.status import warn_about_decoder
 from worldreel.shared import config
 from worldreel.shared.output import kinds, write
+from worldreel.shared.process import messages
 from worldreel.train.experiments.recipes import TINY
+from worldreel.train.run.monitoring import baseline
 
 SPEED = {"phase": "generator", "samples_per_second": 2.0}
 
@@ -59,3 +62,13 @@ def test_training_status_recognizes_a_run_that_is_still_loading_its_model(tmp_pa
     with write(tmp_path, kinds.TRAINING):
         assert worldreel("status", tmp_path) == "Training is loading the model and checking the setup.\n"
     assert worldreel("status", tmp_path) == "Training stopped before its first step.\n"
+
+
+@pytest.mark.parametrize("num_steps", [50, 5000])
+def test_an_untrained_decoder_is_a_reason_to_act_only_after_more_than_a_trial(num_steps, capsys):
+    messages.show()
+    warn_about_decoder(baseline.describe({"depth": 1.1}, "training"), num_steps)
+
+    printed = "".join(capsys.readouterr())
+    assert "no better than a trivial prediction" in printed
+    assert printed.startswith("warning: ") == (num_steps > 50)

@@ -82,14 +82,8 @@ class Log:
         self._metrics = (self._local / "metrics.jsonl").open("a")
         self._events = (self._local / "events.jsonl").open("a")
 
-        if config.tensorboard:
-            if find_spec("tensorboard") is None:
-                self.note(
-                    "no_tensorboard",
-                    f"TensorBoard is not installed. The losses are plotted in {run}/loss.png at each checkpoint.",
-                )
-            else:
-                self._trackers.append(_TensorBoardTracker(self._local, first_step))
+        if config.tensorboard and find_spec("tensorboard"):
+            self._trackers.append(_TensorBoardTracker(self._local, first_step))
         if config.wandb:
             self._trackers.append(_WandBTracker(self._local, config.wandb))
 

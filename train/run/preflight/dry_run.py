@@ -109,7 +109,7 @@ def report(
     losses = supervision.describe(recipe, data.selection, data.stream, counts)
     if losses.warning:
         advice = "" if messages.is_verbose() else " Add `--verbose` to see every loss."
-        findings.insert(0, overview.Finding("few_moving_pixels", f"{losses.warning}.{advice}"))
+        rows.append(("Losses", f"{losses.warning}.{advice}"))
     details = ["How much of the data each loss uses:", *(f"  {line}" for line in losses.table)]
 
     uses_gpus = _uses_gpus(recipe, models, typed)

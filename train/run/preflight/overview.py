@@ -13,7 +13,7 @@ from ...data import coverage, prompts
 from ...data.run_data import Data
 from ...encoding import text_encoders
 from ...models.world_model import Models
-from .stored_formats import StoredFormats
+from . import stored_formats
 
 MAX_COUNTED_PROMPTS = 10_000
 
@@ -42,17 +42,16 @@ def describe(recipe: TrainRecipe, data: Data, models: Models, *, has_shards: boo
     dataset_folder = data.folders[0] if has_shards else None
     input_coverage = coverage.measure(stream, dataset_folder, recipe.model, recipe.phases, models.new_conditions)
     rows = [("Data", f"{number(stream.num_clips, 'clip')}, sampled as {' or '.join(map(describe_size, data.sizes))}")]
-    stored_formats = StoredFormats(recipe, data)
+    if partial := stream.describe_partial():
+        rows.append(("", partial))
     if has_shards:
-        rows += messages.titled_rows("Clips", stored_formats.describe())
+        rows += messages.titled_rows("Clips", stored_formats.describe(recipe, data))
     if recipe.mixture or len({dataset for dataset, _ in stream.sources()}) > 1:
         rows.append(("Mixture", stream.describe_shares()))
     rows += input_coverage.rows.items()
     rows.append(("Steps", ", ".join(f"{phase.steps:,} {phase.stage.kind}" for phase in recipe.phases)))
 
     findings = [*itertools.starmap(Finding, input_coverage.warnings.items()), *_inspect_clips(recipe, data)]
-    findings.append(Finding("shortened_clips", stored_formats.describe_shortened(), is_warning=False))
-    findings.append(Finding("mixed_rates", stored_formats.describe_mixed_rates(), is_warning=False))
     if has_shards and "dit" in stages.networks(recipe.phases, models):
         findings += _inspect_prompts(recipe, data, models)
     findings.sort(key=lambda finding: not finding.is_warning)
@@ -86,7 +85,6 @@ def _inspect_clips(recipe: TrainRecipe, data: Data) -> Iterator[Finding]:
         yield Finding("no_workers", f"Training will be slow, because no loader worker fits. {data.how_to_add_workers}")
     yield Finding("withheld_clips", data.withheld_note, is_warning=False)
     yield Finding("unused_clips", stream.describe_unused())
-    yield Finding("partial_clips", stream.describe_partial(), is_warning=not recipe.partial_clips)
     yield Finding("short_partial_clips", stream.short_partial)
     yield Finding("enlarged_clips", stream.enlarged.describe("sizes", is_annotated=not recipe.unlabeled))
 

@@ -1,4 +1,4 @@
-"""The overview of a run compares the stored clips with the samples that training takes from them."""
+"""The overview of a run describes the stored clips beside the samples that training takes from them."""
 
 import pytest
 
@@ -16,7 +16,11 @@ def dry_run(folder, sample_frames, *options, **columns):
 
 
 def test_the_overview_says_that_samples_are_shorter_than_the_clips(tmp_path):
-    assert "at most 9 frames at a time from the 6 clips, although the longest has 17" in dry_run(tmp_path, 9)
+    printed = dry_run(tmp_path, 9)
+
+    assert "sampled as 9 frames" in printed
+    assert "17 frames of 16x32 pixels" in printed
+    assert "note:" not in printed
 
 
 def test_the_overview_counts_mixed_frame_rates(tmp_path):
@@ -36,7 +40,6 @@ def test_dry_run_reports_frame_rates_only_of_the_clips_used_for_training(tmp_pat
     )
 
     assert "17 frames of 16x32 pixels at 30 fps" in printed
-    assert "frames at a time" not in printed
     assert "--set fps" not in printed
 
 
