@@ -24,14 +24,14 @@ TOLERATED_CLIPS = 1000
 
 def show(summary: Summary, out: str) -> None:
     """Prints the summary of the dataset folder `out`. `--verbose` adds the counts by threshold and unit."""
-    messages.result(*result_lines(summary, verbose=messages.is_verbose()))
+    messages.result(*result_lines(summary, out, verbose=messages.is_verbose()))
     for text in warnings(summary, out):
         messages.warning(text)
-    for text in notes(summary, out):
+    for text in notes(summary, verbose=messages.is_verbose()):
         messages.note(text)
 
 
-def result_lines(summary: Summary, *, verbose: bool = False) -> Iterator[str]:
+def result_lines(summary: Summary, out: str, *, verbose: bool = False) -> Iterator[str]:
     """Yields the lines that `curate` prints: how many clips were kept, why others were not, and the quality scores."""
     line = f"Kept {summary.kept} of {number(summary.status['annotated'], 'clip')}"
     if summary.kept:
@@ -48,10 +48,22 @@ def result_lines(summary: Summary, *, verbose: bool = False) -> Iterator[str]:
     yield from _reason_lines("kept with an exclusion", summary.exclusion_complaints, max_reasons)
     yield from _reason_lines(PARTLY_USABLE, summary.partial_complaints, max_reasons)
     yield from _reason_lines(DROPPED, summary.main_complaints - summary.partial_complaints, max_reasons)
+    if unlabeled := summary.found - summary.status["annotated"]:
+        yield (
+            f"`annotate` skipped or failed to label {number(unlabeled, 'other clip')}. "
+            f"See why with {messages.command('clips', out)}."
+        )
+    if repeated := summary.found - summary.outcome.total():
+        yield f"A clip that is stored in several shards is used once, which leaves out {number(repeated, 'repeat')}."
     if sizes := summary.split + summary.partial_split:
         counts = ", ".join(f"{sizes[split]} {split}" for split in ("train", "validation", "test"))
         yield f"Usable clips by split: {counts}."
+        if sizes["train"]:
+            yield from _describe_skewed_splits(sizes, summary.requested_splits)
     yield from _quality_lines(summary)
+    if untested := [label for label in UNTESTED if summary.untested[label]]:
+        counts = ", ".join(f"{label.replace('_', ' ')} in {summary.untested[label]}" for label in untested)
+        yield f"Labels of the kept clips that no check could test: {counts}."
     if verbose:
         yield from _detail_lines(summary)
     if summary.newly_kept or summary.newly_dropped or summary.newly_partial:
@@ -112,8 +124,6 @@ def warnings(summary: Summary, out: str) -> Iterator[str]:
             "All kept clips are held out for validation or testing, so none is left for training. "
             "To train on them, add `--set splits.validation=0 --set splits.test=0 --set splits.given=false`."
         )
-    else:
-        yield from _describe_skewed_splits(sizes, summary.requested_splits)
 
     if summary.without_object_motion:
         clips = some_of(summary.without_object_motion, summary.kept, "kept clip")
@@ -128,12 +138,6 @@ def warnings(summary: Summary, out: str) -> Iterator[str]:
             "to frame. To refine them, repeat `annotate` with `--redo --set source.refine_cameras=true`."
         )
 
-    if unlabeled := summary.found - summary.status["annotated"]:
-        yield (
-            f"`annotate` skipped or failed to label {number(unlabeled, 'other clip')}. "
-            f"See why with {messages.command('clips', out)}."
-        )
-
     if summary.outdated:
         yield (
             f"Some checks were skipped for {number(summary.outdated, 'clip')} that an earlier release labeled. "
@@ -142,7 +146,7 @@ def warnings(summary: Summary, out: str) -> Iterator[str]:
 
 
 def _describe_skewed_splits(sizes: Counter[str], requested: dict[str, float]) -> Iterator[str]:
-    """Yields a warning for each held-out split that has far more or far fewer clips than were asked for."""
+    """Yields a line for each held-out split that has far more or far fewer clips than were asked for."""
     total = sizes.total()
     for split, fraction in requested.items():
         smaller, larger = sorted((sizes[split], fraction * total))
@@ -154,15 +158,15 @@ def _describe_skewed_splits(sizes: Counter[str], requested: dict[str, float]) ->
             )
 
 
-def notes(summary: Summary, out: str) -> Iterator[str]:
-    """Yields the notes that `curate` prints, beginning with those that say how to get better labels."""
+def notes(summary: Summary, *, verbose: bool = False) -> list[str]:
+    """Returns the advice for the threshold that affects the most clips, unless no verdict has changed.
+
+    With `verbose`, it always returns the advice for every threshold.
+    """
     gates = [key.partition(" ")[2] for key in sorted(summary.complaints)]  # failures, then flags, then exclusions
-    yield from dict.fromkeys(filter(None, map(advice, gates)))
-    if repeated := summary.found - summary.outcome.total():
-        yield (
-            "Some clips are stored in several shards. "
-            f"Each is used once, which leaves out {number(repeated, 'repeat')}."
-        )
-    for label, explanation in UNTESTED.items():
-        if count := summary.untested[label]:
-            yield f"In {some_of(count, summary.kept, 'kept clip')}, {explanation}."
+    gates.sort(key=lambda gate: -summary.failed_by[gate] - summary.flagged_by[gate])
+    texts = list(dict.fromkeys(filter(None, map(advice, gates))))
+    if verbose:
+        return texts
+    is_repeated = summary.newly_kept == summary.newly_dropped == summary.newly_partial == 0
+    return [] if is_repeated else texts[:1]

@@ -1,8 +1,7 @@
-"""What all commands have in common: their first line, their limit of notes, and a `--help` without Python types."""
+"""What all commands have in common: their first line, `--verbose`, and a `--help` without Python types."""
 
 import re
 import sys
-from contextlib import nullcontext
 from typing import Any
 
 from typer.core import TyperCommand, TyperGroup
@@ -31,8 +30,7 @@ class Command(TyperCommand):
             messages.show_details()
         if "torch" not in sys.modules and messages.is_first_rank():
             messages.status(f"Starting {ctx.command_path}...")
-        with nullcontext() if self.name == "demo" else messages.few_notes():  # the demo writes its notes to a log
-            return super().invoke(ctx)
+        return super().invoke(ctx)
 
 
 class Group(TyperGroup):

@@ -14,7 +14,7 @@ from .command_classes import Command, Group
 
 LOCAL = "local"
 """Marks a path argument that must be on a disk, not in a bucket: `Annotated[str, LOCAL, typer.Option()]`."""
-_Verbose = Annotated[bool, typer.Option("--verbose", help="Print all notes, and more details.")]
+_Verbose = Annotated[bool, typer.Option("--verbose", help="Print more details.")]
 
 
 class Commands(typer.Typer):

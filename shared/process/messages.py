@@ -4,7 +4,8 @@ Results go to standard output. Notes and warnings go to standard error through t
 which uses the Python API can silence it. Library code simply logs: `log.info` gives a plain status line, `log.warning`
 gives a line that begins with `warning:`, and `log.debug` is shown only with `--verbose`.
 
-A command shows only its first notes, so report the most useful ones first. Lost or wrong data needs a warning.
+A warning means that the user should act, and says how. A note is advice that the user may ignore, and comes only from
+the command that establishes its cause. What only describes the data is a line of the result, or a detail.
 """
 
 import logging
@@ -27,7 +28,6 @@ LOGGER = logging.getLogger("worldreel")
 """The parent of every module's logger."""
 
 _INDENT = "  "
-_MAX_NOTES = 2
 _LABEL_STYLES = {"worldreel": "bold red", "warning": "bold yellow", "note": "bold cyan", "Next": "bold green"}
 _SECONDS_BETWEEN_LOG_LINES = 15.0
 
@@ -123,29 +123,6 @@ def duration(seconds: float) -> str:
     if seconds < 90:
         return f"{seconds:.0f} s"
     return f"{seconds / 60:.0f} min" if seconds < 90 * 60 else f"{seconds / 3600:,.1f} hours"
-
-
-@contextmanager
-def few_notes() -> Iterator[None]:
-    """Prints only the first notes that the block logs, and says how many more there are.
-
-    All notes are printed with `--verbose`, and if the block fails, because they may explain the failure.
-    """
-    if is_verbose():
-        yield
-        return
-
-    _HANDLER.notes = []
-    try:
-        yield
-    except Exception:
-        for text in _HANDLER.notes[_MAX_NOTES:]:
-            _print_labeled("note", text)
-        raise
-    else:
-        _HANDLER.mention_hidden_notes()
-    finally:
-        _HANDLER.notes = None
 
 
 @contextmanager
@@ -260,25 +237,9 @@ def _wrap(text: str) -> str:
 
 
 class _ToStandardError(logging.Handler):
-    notes: list[str] | None = None
-    """The notes that were logged so far within `few_notes`, and None outside it."""
-
-    def mention_hidden_notes(self) -> None:
-        if self.notes and (num_hidden := len(self.notes[_MAX_NOTES:])):
-            del self.notes[_MAX_NOTES:]
-            status(f"To see {terminal.number(num_hidden, 'more note')}, add `--verbose`.")
-
     def emit(self, record: logging.LogRecord) -> None:
-        label = _label_of(record)
-        if label == "note" and self.notes is not None:
-            self.notes.append(self.format(record))
-            if len(self.notes) > _MAX_NOTES:
-                return
-        if label == "Next":
-            self.mention_hidden_notes()
-
         try:
-            _print_labeled(label, self.format(record))
+            _print_labeled(_label_of(record), self.format(record))
         except OSError:  # a lost terminal must not end the work
             self.handleError(record)
 

@@ -197,7 +197,7 @@ def test_printed_summary_explains_the_main_rejection_reason_and_gives_its_advice
     assert first == "Kept 1 of 3 clips (6.1 s of video); 2 more are partly usable."
     assert reason == "  2 partly usable: Too few pixels have a depth"
     assert "`--redo --recipe light`" in advice
-    assert "  1 rejected by scale_drift.scale_drift" in result_lines(summary, verbose=True)
+    assert "  1 rejected by scale_drift.scale_drift" in result_lines(summary, "out", verbose=True)
 
 
 def test_summary_counts_kept_clips_by_origin_of_metric_scale_and_excluded_scene_flow(tmp_path: Path) -> None:
@@ -215,7 +215,7 @@ def test_summary_counts_kept_clips_by_origin_of_metric_scale_and_excluded_scene_
     summary = select.curate(write(tmp_path, rows), recipe)
 
     assert summary.scale_sources == {"measured": 2, "checked": 1, "network": 2}
-    text = "\n".join([*result_lines(summary, verbose=True), *printed(summary)])
+    text = "\n".join([*result_lines(summary, "out", verbose=True), *printed(summary)])
     assert "The depth of 2 of the 6 kept clips is in meters as guessed by a network" in text
     assert "In 1 of the 6 kept clips, the scene flow of all moving objects is excluded" in text
 
@@ -398,7 +398,7 @@ def test_curate_dry_run_reports_the_changes_without_writing_the_selection(tmp_pa
 
     assert (summary.newly_kept, summary.newly_dropped) == (1, 0)
     assert (tmp_path / "selection.parquet").read_bytes() == before
-    assert "1 newly kept, 0 newly dropped" in list(result_lines(summary))[-1]
+    assert "1 newly kept, 0 newly dropped" in list(result_lines(summary, "out"))[-1]
 
 
 def test_clip_stored_in_two_shards_is_selected_only_once(tmp_path: Path) -> None:

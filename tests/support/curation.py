@@ -46,8 +46,8 @@ def write(out: Path, *groups: list[dict[str, Any]], names: str = "x") -> str:
 
 def printed(summary: Summary, out: str = "OUT") -> list[str]:
     """Returns the result, the warnings and the notes that `worldreel curate` prints for a summary."""
-    lines = terminal_summary.result_lines(summary)
-    return [*lines, *terminal_summary.warnings(summary, out), *terminal_summary.notes(summary, out)]
+    lines = terminal_summary.result_lines(summary, out)
+    return [*lines, *terminal_summary.warnings(summary, out), *terminal_summary.notes(summary)]
 
 
 def selected(out: str) -> dict[str, dict[str, Any]]:

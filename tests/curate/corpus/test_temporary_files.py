@@ -28,9 +28,9 @@ def sort_rows() -> None:
 def test_a_full_temporary_folder_is_named(write) -> None:
     folder = tempfile.gettempdir()
     limits = resource.getrlimit(resource.RLIMIT_FSIZE)
-    with pytest.raises(StorageError, match=f"{folder}: .*Set TMPDIR"):
-        resource.setrlimit(resource.RLIMIT_FSIZE, (100, limits[1]))
-        try:
+    resource.setrlimit(resource.RLIMIT_FSIZE, (100, limits[1]))
+    try:
+        with pytest.raises(StorageError, match=f"{folder}: .*Set TMPDIR"):
             write()
-        finally:
-            resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, limits)

@@ -63,7 +63,7 @@ def test_summary_explanation_and_report_name_the_untested_labels(tmp_path: Path)
     lines = printed(select.curate(out, ALL))
 
     assert "flagged" not in lines[0]
-    assert "In 1 of the 2 kept clips, the video has too little parallax to check the depth." in lines
+    assert "Labels of the kept clips that no check could test: depth in 1, focal length in 1." in lines
     assert sum("focal length" in line for line in lines) == 1
     assert "untested labels: none" in explain(out, "tested", ALL)
     assert "untested labels: depth (the video has too little parallax" in explain(out, "fixed", ALL)

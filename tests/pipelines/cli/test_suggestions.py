@@ -20,7 +20,7 @@ import cv2
 import pytest
 from pyarrow import parquet
 
-from tests.support.command import ONE_STEP_EACH, terminal_output
+from tests.support.command import ONE_STEP_EACH, TINY, refusal, terminal_output
 from tests.support.networks.text_models import chat_server
 from tests.support.workers import quick
 from worldreel.pipelines.annotate import captions, pools
@@ -108,10 +108,6 @@ def removes_reason(text: str) -> Callable[[Outcome], bool]:
     return lambda outcome: outcome.before.count_reasons(text) > outcome.after.count_reasons(text) == 0
 
 
-def lists_all_notes(outcome: Outcome) -> bool:
-    return outcome.printed.count("\nnote: ") == 2 + int(outcome.message.split()[2])
-
-
 def lists_unlabeled_clips(outcome: Outcome) -> bool:
     return "too short" in outcome.printed.lower() and "broken.mp4: not a video" in outcome.printed
 
@@ -144,13 +140,10 @@ PROMISES: dict[str, tuple[str, Callable[[Outcome], Any]]] = {
     ),
     r"only on the clips of about.*`--set fps": ("curate", lambda o: len(set(o.after.kept("fps"))) == 1),
     r"`worldreel train": ("", lambda o: " run2 " in o.message and "Next: repeat the command without" in o.printed),
-    r"remaining labels.*`--set partial_clips": (
-        "same",
-        lambda o: o.message.startswith("warning: ") and "Training skips" not in o.printed,
-    ),
+    r"remaining labels.*`--set partial_clips": ("same", lambda o: "Training also uses" in o.printed),
     r"add captions.*`worldreel tools caption": ("", lambda o: all(c["caption"] for c in o.after.clips if c["parts"])),
     r"without `--dry-run": ("same", lambda o: Path("forecast/model").exists()),
-    r"To see \d+ more note.*`--verbose": ("same", lists_all_notes),
+    r"labels failed a check.*`--all": ("export", lambda o: "not kept" not in o.printed and "Exported" in o.printed),
     r"To keep it.*new folder with `--size": ("export", exports_frames_of(SHAPES)),
 }
 """For the text up to a suggestion's first words: the command to which its options are added, and its promise."""
@@ -256,17 +249,12 @@ def live_through(seed: int, history: History) -> None:
     history.run("clips out")
     history.run("look out")
     if seed % 2:
-        history.run("export out --all --format nerfstudio --workers 1")
+        history.run("export out --format nerfstudio --workers 1")
         next(videos.glob("*_2.mp4")).unlink()
         history.run(annotate)
     else:
         sizes = "--set=sizes=[{frames: 9, height: 32, width: 48}]"
         history.run(shlex.join(["train", "out", "forecast", "--dry-run", sizes, *ONE_STEP_EACH]))
-
-        # The unread column `split` adds a note, so that there can be too many.
-        rows = (f"{clip['clip_id']},train" for clip in State.read().clips)
-        Path("../keep.csv").write_text("\n".join(["clip_id,split", *rows]))
-        history.run("curate out --set keep_list=../keep.csv")
 
 
 def test_every_suggested_command_keeps_its_promise(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -285,3 +273,68 @@ def test_every_suggested_command_keeps_its_promise(tmp_path: Path, monkeypatch: 
                 live_through(seed, History(followed))
 
     assert followed.keys() == PROMISES.keys()
+
+
+ANNOTATE = "annotate ../videos out --inline"
+SAMPLES = "--set 'sizes=[{frames: 9, height: 32, width: 48}]'"
+TRAIN = f"train out run --dry-run {SAMPLES}"
+EXPORT = "export out --format npz --no-motion --workers 1"
+HOLD_OUT = "curate out --set splits.validation=0.999 --set splits.test=0"
+REFUSALS: dict[str, tuple[list[str], dict[str, list[str]]]] = {
+    "other recipe": (
+        [f"{ANNOTATE} --set cut.height=32"],
+        {
+            "leave out --recipe and --set": [ANNOTATE],
+            "add --redo": [f"{ANNOTATE} --set cut.height=32 --redo"],
+        },
+    ),
+    "misspelled option": (
+        ["curate out --set min_qualty=0"],
+        {"did you mean min_quality": ["curate out --set min_quality=0"]},
+    ),
+    "training before curation": ([TRAIN], {"run `worldreel curate out` first": ["curate out", TRAIN]}),
+    "export before curation": ([f"{EXPORT} --kept"], {"run `worldreel curate": ["curate out", f"{EXPORT} --kept"]}),
+    "long samples": (
+        ["curate out", TRAIN.replace("frames: 9", "frames: 17")],
+        {"Add a shorter size to `sizes`": [TRAIN]},
+    ),
+    "odd samples": (["curate out", TRAIN.replace("32", "30")], {"the nearest is 9x32x48": [TRAIN]}),
+    "all held out": (
+        [HOLD_OUT, TRAIN],
+        {"add `--set 'splits=[train, validation, test]'`": [f"{TRAIN} --set 'splits=[train, validation, test]'"]},
+    ),
+    "other export": (
+        [EXPORT, f"{EXPORT} --size 32x32"],
+        {
+            "Use the same options": [EXPORT],
+            "another folder with --to": [f"{EXPORT} --size 32x32 --to new"],
+            "add --redo": [f"{EXPORT} --size 32x32 --redo"],
+        },
+    ),
+    "whole frames": (
+        ["export out --format npz --size whole"],
+        {"Use --format realestate10k": ["export out --format realestate10k --size whole --workers 1"]},
+    ),
+}
+"""The commands of which the last is refused, and for each remedy in its message the commands that follow it."""
+
+
+@pytest.mark.parametrize("name", REFUSALS)
+def test_each_remedy_of_a_common_refusal_works(name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pools, "_WORKER", f"{__name__}:FaultyWorker")
+    monkeypatch.setattr("worldreel.pipelines.curate.run.report", lambda *_: "report")
+    quick.video(tmp_path / "videos/good.mp4", 0, frames=9)
+    (tmp_path / "work").mkdir()
+    monkeypatch.chdir(tmp_path / "work")
+    terminal_output(*shlex.split(ANNOTATE), "--recipe=embedded", *TINY, "--set=cut.layout.crop=false")
+    (*before, refused), remedies = REFUSALS[name]
+
+    for line in before:
+        terminal_output(*shlex.split(line))
+    message = refusal(*shlex.split(refused))
+
+    for remedy, lines in remedies.items():
+        assert remedy in message
+        with restored_afterwards():
+            for line in lines:
+                terminal_output(*shlex.split(line))

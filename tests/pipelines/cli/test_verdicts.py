@@ -15,7 +15,6 @@ from worldreel.curate.config import CurateRecipe
 from worldreel.curate.report import terminal_summary
 from worldreel.curate.verdicts.explain import explain
 from worldreel.pipelines.curate import search
-from worldreel.shared.process import messages
 from worldreel.shared.shards import reading
 from worldreel.shared.shards.selection import USABILITY
 
@@ -184,7 +183,7 @@ def test_summary_gives_the_spread_of_quality_and_advises_a_lowest_one(num_good, 
     poor = [row(f"poor{n}", annotators=LABELS, score_size_error=0.9) for n in range(num_poor)]
     out = write(tmp_path, [*good, *poor, row("wrong", annotators=LABELS, score_is_poor_fit=1.0)])
 
-    printed = "\n".join(terminal_summary.result_lines(select.curate(out, ALL)))
+    printed = "\n".join(terminal_summary.result_lines(select.curate(out, ALL), out))
 
     scores = [clip["quality"] for clip in search.list_clips(out) if clip["verdict"] == "kept"]
     assert f"lowest {min(scores):.2f}, median {statistics.median(scores):.2f}, highest {max(scores):.2f}." in printed
@@ -199,10 +198,19 @@ def test_a_long_list_of_clips_is_complete(tmp_path):
     assert len(set(worldreel("clips", tmp_path).splitlines())) == 1003
 
 
-def test_the_limit_on_notes_hides_no_clip_that_annotate_left_out(tmp_path, capsys):
+def test_the_summary_counts_the_clips_that_annotate_left_out(tmp_path, capsys):
     out = write(tmp_path, [row("a"), row("b", status="screened")])
-    with messages.few_notes():
-        messages.note("one")
-        messages.note("two")
-        terminal_summary.show(select.curate(out, CurateRecipe()), out)
-    assert "skipped or failed to label 1 other clip" in capsys.readouterr().err
+    terminal_summary.show(select.curate(out, CurateRecipe()), out)
+    assert "skipped or failed to label 1 other clip" in capsys.readouterr().out
+
+
+def test_curate_advises_on_the_commonest_reason_and_only_when_verdicts_change(tmp_path):
+    tripods = [row(f"tripod{n}", annotators=LABELS, score_is_without_parallax=1.0) for n in range(2)]
+    out = write(tmp_path, [*tripods, row("ceiling", annotators=LABELS, score_ground_cue=-0.9)])
+
+    (note,) = terminal_summary.notes(select.curate(out, ALL))
+    repeated = select.curate(out, ALL)
+
+    assert "lack depth" in note
+    assert not terminal_summary.notes(repeated)
+    assert len(terminal_summary.notes(repeated, verbose=True)) == 2

@@ -4,7 +4,6 @@ import io
 import logging
 import re
 import sys
-from contextlib import nullcontext, suppress
 
 import pytest
 
@@ -84,40 +83,3 @@ def test_progress_bar_on_stderr_does_not_capture_piped_stdout(capsys, monkeypatc
     assert "━" in screen.getvalue()
     assert "[red]1 of 3" in screen.getvalue()
     assert capsys.readouterr().out == "done\n"
-
-
-def log_four_notes() -> None:
-    for name in "abcd":
-        messages.note(name)
-    messages.warning("lost")
-
-
-@pytest.mark.parametrize("delay", [nullcontext, messages.warnings_last])
-def test_notes_after_the_second_are_only_counted_but_warnings_always_appear(delay, capsys):
-    with messages.few_notes(), delay():
-        log_four_notes()
-        messages.next_step("go on")
-
-    *lines, count, last = capsys.readouterr().err.splitlines()
-    assert sorted(lines) == ["note: a", "note: b", "warning: lost"]
-    assert (count, last) == ("To see 2 more notes, add `--verbose`.", "Next: go on")
-
-
-def test_hidden_notes_are_counted_without_a_next_step(capsys):
-    with messages.few_notes():
-        log_four_notes()
-    assert capsys.readouterr().err.endswith("To see 2 more notes, add `--verbose`.\n")
-
-
-@pytest.mark.parametrize("cause", ["verbose", "failure"])
-def test_all_notes_appear_on_request_and_after_a_failure(cause, capsys):
-    if cause == "verbose":
-        messages.show_details()
-    with suppress(KeyError), messages.few_notes():
-        log_four_notes()
-        if cause == "failure":
-            raise KeyError
-
-    printed = capsys.readouterr().err
-    assert printed.count("note: ") == 4
-    assert "--verbose" not in printed
