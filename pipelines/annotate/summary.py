@@ -25,6 +25,7 @@ _RATE_CAUSES = {
 }
 _NOTABLE_LEFTOVER = 0.15
 """Leftover frames are reported if they are more than this share of the footage."""
+_LEFTOVER_ADVICE = "To use it, add `--redo --set cut.keep_rest=all`, which gives clips of more varied lengths."
 _TOLERATED_FAILURES = 0.01
 """The share of the videos, and of the clips, that may fail. One broken file in a large job must not stop a script."""
 
@@ -89,8 +90,10 @@ class Summary:
         if self.screened:
             skipped = number(self.screened, "clip")
             messages.warning(f"Skipped {skipped} as unsuitable for labeling. Run {status_command} to see why.")
-        if self.leftover_note:
+        if _LEFTOVER_ADVICE in self.leftover_note:
             messages.warning(self.leftover_note)
+        elif self.leftover_note:
+            messages.status(self.leftover_note)
 
     def refuse_many_failures(self, undescribed_clips: int = 0) -> None:
         """Raises InputError if more than 1 % of the dataset's videos or clips have failed, in this or earlier commands.
@@ -189,7 +192,7 @@ def describe_formats(formats: ClipFormats, is_sample: bool) -> list[tuple[str, s
 
 
 def describe_leftover(time: SourceTime, cut: Cut, *, can_redo: bool) -> str:
-    """Returns a warning on how much footage was too short for another clip and how to use it, or "" if it is little."""
+    """Says how much footage was too short for another clip and how to use it. Returns "" if it is little."""
     if time.leftover <= _NOTABLE_LEFTOVER * time.total:
         return ""
     finding = f"{time.leftover / time.total:.0%} of the footage was left over at the ends of shots."
@@ -198,4 +201,4 @@ def describe_leftover(time: SourceTime, cut: Cut, *, can_redo: bool) -> str:
     would_help = cut.rest_mode != "all" and not cut.max_clips_per_shot and 2 * cut.min_frames <= cut.frames + 1
     if not (would_help and can_redo):
         return finding
-    return f"{finding} To use it, add `--redo --set cut.keep_rest=all`, which gives clips of more varied lengths."
+    return f"{finding} {_LEFTOVER_ADVICE}"

@@ -220,7 +220,7 @@ def test_a_group_that_contradicts_the_given_splits_is_refused(tmp_path: Path) ->
     assert splits == {"walk_part1": "train", "ride_part1": "test", "ride_part2": "test"}
 
 
-def test_summary_warns_if_a_split_is_far_from_its_fraction(tmp_path: Path) -> None:
+def test_summary_says_if_a_split_is_far_from_its_fraction(tmp_path: Path) -> None:
     def curate_and_print(name: str, videos: list[list[dict[str, Any]]]) -> str:
         out = write(tmp_path / name, [clip for clips in videos for clip in clips])
         return " ".join(printed(select.curate(out, curate_recipe(ALL, SHARES))))

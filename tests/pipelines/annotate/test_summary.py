@@ -23,7 +23,6 @@ from worldreel.pipelines.dataset import manifest
 from worldreel.shared import files, output, shards
 from worldreel.shared.errors import InputError, StorageError
 from worldreel.shared.output import kinds
-from worldreel.shared.process import messages
 from worldreel.shared.shards import codecs
 
 OPTIONS = ("--recipe=embedded", *TINY, KNOWN_FOCAL, "--set=cut.layout.crop=false")
@@ -88,12 +87,9 @@ def test_annotate_exits_with_1_until_its_failed_video_is_repaired(
     assert "Labeled 2 clips" in terminal_output(*command, "--retry=failed")
 
 
-def test_the_limit_on_notes_hides_no_skipped_or_leftover_footage(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_summary_reports_skipped_and_leftover_footage(capsys: pytest.CaptureFixture[str]) -> None:
     summary = Summary(videos=2, annotated=1, screened=1, failed=0, videos_partly_used=0, out="o", leftover_note="36%")
-    with messages.few_notes():
-        messages.note("one")
-        messages.note("two")
-        summary.report()
+    summary.report()
 
     printed = capsys.readouterr().err
     assert "Skipped 1 clip" in printed

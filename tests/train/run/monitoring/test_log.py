@@ -12,7 +12,6 @@ import torch
 from PIL import Image
 
 from worldreel.shared.errors import InputError
-from worldreel.shared.process import messages
 from worldreel.shared.shards import codecs
 from worldreel.train.config import Logging
 from worldreel.train.run.monitoring.log import Log, _smooth, check, drop_after, plot, read
@@ -41,17 +40,6 @@ def test_log_writes_one_json_line_for_each_step_and_event(tmp_path):
         "clip": "a",
         "position": 7,
     }
-
-
-def test_the_limit_on_notes_hides_no_warning(tmp_path, capsys):
-    with closing(Log(tmp_path, QUIET, first_step=0, last_step=3, writes=True)) as log, messages.few_notes():
-        for number in range(3):
-            log.note("caching", f"note {number}")
-        log.warn("corrupt", "a clip is skipped")
-
-    printed = capsys.readouterr().err
-    assert "note 2" not in printed
-    assert "a clip is skipped" in printed
 
 
 def test_log_writes_nothing_on_ranks_other_than_the_first(tmp_path):

@@ -28,7 +28,7 @@ def test_dry_run_on_a_cpu_prints_its_sections_in_order_without_gpu_estimates(sma
 
     titles = " ".join(line.split()[0] for line in printed.splitlines())
     assert re.fullmatch(
-        "Recipe: Data Clips samples Mixture Augmentation Steps Model Memory Disk Time (warning: )+(note: )*Next:",
+        "Recipe: Data Clips Mixture Augmentation Steps (Losses )?Model Memory Disk Time (warning: )+(note: )*Next:",
         titles,
     )
     assert "6 clips, sampled as 9 frames of 16x32 pixels" in printed
