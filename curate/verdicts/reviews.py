@@ -288,7 +288,11 @@ def for_page(dataset_folder: str, clip_ids: Iterable[str]) -> dict[str, Any] | N
     shown = set(clip_ids)
     marks = tuple(given for given in reviews.marks if given.clip in shown)
     of_page = Reviews(reviews.dataset, marks, reviews.withdrawn | reviews.retired | (reviews.forgotten - reviews.ids))
-    return _to_json(of_page) | {"ids": sorted(reviews.ids), "labels": _read_shown_labels(dataset_folder, shown)}
+    return _to_json(of_page) | {
+        "ids": sorted(reviews.ids),
+        "labels": _read_shown_labels(dataset_folder, shown),
+        "num_unlisted": len(reviews.by_clip.keys() - shown),
+    }
 
 
 def _read_shown_labels(dataset_folder: str, clip_ids: Collection[str]) -> dict[str, str]:
@@ -356,13 +360,9 @@ def _hash_stages(shards_folder: str, row: IndexRow) -> str:
 def apply_file(reviews: Reviews, uri: str) -> Reviews:
     """Applies the new reviews of a file. Raises InputError if it is invalid, or was saved for another dataset."""
     content = read(uri)
-    updated = (
-        _apply_saved(reviews, uri, content) if isinstance(content, Reviews) else _apply_written(reviews, uri, content)
-    )
-    dropped = (clip for clip, marks in reviews.by_clip.items() if "drop" in marks)
-    if lifted := sorted(clip for clip in dropped if "drop" not in updated.by_clip.get(clip, ())):
-        _warn(f"{uri}: takes back your `drop` of {terminal.number(len(lifted), 'clip')}.", lifted)
-    return updated
+    if isinstance(content, Reviews):
+        return _apply_saved(reviews, uri, content)
+    return _apply_written(reviews, uri, content)
 
 
 def _apply_saved(reviews: Reviews, uri: str, content: Reviews) -> Reviews:
@@ -429,6 +429,17 @@ def _apply_written(reviews: Reviews, uri: str, written: Written) -> Reviews:
 def find_changed(before: MarksByClip, after: MarksByClip) -> list[str]:
     """Returns the clips whose reviews differ."""
     return sorted(clip for clip in {*before, *after} if before.get(clip) != after.get(clip))
+
+
+def warn_of_taken_back(before: Iterable[Mark], after: MarksByClip, *, is_dry_run: bool) -> None:
+    """Names all marks that a run takes back. The list is never cut short, because the dataset keeps no copy of it."""
+    lost = Reviews(marks=tuple(given for given in before if given.mark not in after.get(given.clip, ()))).by_clip
+    if lost:
+        messages.warning(
+            f"This run {'would take' if is_dry_run else 'takes'} back marks of {terminal.number(len(lost), 'clip')}. "
+            f"If you did not mean to, give them again in the report or in the dataset's {STORED}.",
+            *(f"{clip}: {_quote(lost, clip)}; the review is now {_quote(after, clip)}" for clip in sorted(lost)),
+        )
 
 
 def warn_of_overruled_keeps(dataset_folder: str, decided: Iterable[pa.Table], marks: MarksByClip) -> Iterator[pa.Table]:

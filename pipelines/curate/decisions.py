@@ -69,12 +69,14 @@ def resolve(
 
     is_set = any(override.startswith("reviews=") for override in overrides)
     forgets = fresh or (is_set and recipe.reviews is None)
-    earlier = reviews.read_record(dataset_folder).forget() if forgets else _read_previous_reviews(dataset_folder, saved)
+    recorded = reviews.read_record(dataset_folder)
+    earlier = recorded.forget() if forgets else _read_previous_reviews(dataset_folder, saved)
 
     file = files.absolute(reviews_file) if reviews_file else recipe.reviews
     if file and not (reviews_file or is_set) and earlier.of_file(file) is not None and not files.exists(file):
         file = None  # a recipe still names it, but the dataset has its marks
     marks = reviews.apply_file(earlier, file) if file else earlier
+    reviews.warn_of_taken_back(recorded.marks + earlier.marks, marks.by_clip, is_dry_run=not writes)
     if reviews_file and isinstance(reviews.read(reviews_file), reviews.Reviews):
         notes.append(_describe_changes(files.absolute(reviews_file), earlier.by_clip, marks.by_clip))
     if num_reused := sum(marks.by_clip.get(clip) == review for clip, review in earlier.by_clip.items()):

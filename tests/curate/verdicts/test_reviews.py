@@ -258,7 +258,7 @@ def test_an_overruled_rejection_is_refused_and_the_advice_works(mark: str, name:
 
 
 @pytest.mark.parametrize("mark", ["keep", "none"])
-def test_a_file_names_the_drops_it_lifts_and_lifts_none_of_an_earlier_release(
+def test_a_file_lifts_no_drop_of_an_earlier_release(
     mark: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     out = write(tmp_path, [row("old"), row("recent")])
@@ -272,7 +272,6 @@ def test_a_file_names_the_drops_it_lifts_and_lifts_none_of_an_earlier_release(
 
     assert marks == {"old": ("drop",), "recent": ("keep",)}
     assert "old: stays `drop`" in caplog.text
-    assert "recent" in caplog.text.partition("takes back your `drop` of 1 clip")[2]
     (tmp_path / reviews.STORED).write_text("{}")
     assert apply(out, {}) == {}
 

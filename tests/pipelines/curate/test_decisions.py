@@ -33,7 +33,7 @@ def curate_and_list_kept(out: str, *arguments: str) -> set[str]:
     return {name for name, clip in selected(out).items() if clip["keep"]}
 
 
-def review(**marks: str | None) -> str:
+def review(**marks: str | list[str] | None) -> str:
     Path("reviews.json").write_text(json.dumps(marks))
     return "--reviews=reviews.json"
 
@@ -221,3 +221,19 @@ def test_keep_outlasts_another_codec_and_caption_but_not_other_labels(
         assert keeps_mark(*server.options)
         assert keeps_mark("store.codec=plain")
         assert not keeps_mark("motion.max_speed_ratio=3")
+
+
+def test_curate_names_each_review_that_it_takes_back(out: str) -> None:
+    curate_and_list_kept(out, review(a=["wrong camera", "wrong mask"], b="drop", bad="keep"))
+    assert "back" not in terminal_output("curate", out, "--dry-run", review(private="drop", a="wrong depth"))
+
+    printed = terminal_output("curate", out, review(a="none", bad="drop"))
+    assert "a: `wrong camera` and `wrong mask`" in printed
+    assert "bad: `keep`" in printed
+    assert "b: `drop`" not in printed
+
+    for revoke in ("--fresh", "--set=reviews=null"):
+        assert "b: `drop`" in terminal_output("curate", out, "--dry-run", revoke)
+    Path(out, reviews.STORED).write_text('{"bad": "drop"}')
+    assert "b: `drop`" in terminal_output("curate", out)
+    assert "b: `drop`" not in terminal_output("curate", out)
