@@ -336,11 +336,11 @@ def _distinct_rows(cases: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
 
 
 def _scale_sources(table: pa.Table) -> pa.Array:
-    """Returns where each clip's scale comes from, such as `measured` or `network`, or null if it has no geometry."""
+    """Returns where each clip's scale comes from, such as `measured` or `network`, or null if it has no depth."""
     signs = [np.sign(table[name].cast(pa.float32()).to_numpy()) for name in scale.COLUMNS if name in table.column_names]
     examples, case_of_row = _distinct_rows(np.column_stack(signs))
     sources = [None if row["metric"] is None else scale.source_of_row(row) for row in table.take(examples).to_pylist()]
-    return pa.array(sources, pa.string()).take(case_of_row)
+    return pa.array(sources, pa.string()).take(pa.array(case_of_row, mask=evidence.lacks_depth(table)))
 
 
 def _encode_label_exclusions(num_frames: int, *excluded: int) -> dict[str, Any]:

@@ -22,8 +22,22 @@ about a pixel during the whole clip."""
 MIN_TESTED_VECTORS = 0.1
 """The least share of a 4-D model's vectors that the video must test."""
 _WITHOUT_PARALLAX = ("is_static_camera", "is_rotation_only", "is_low_parallax")
-_SCORES = (*_WITHOUT_PARALLAX, "parallax", "relief", "static_cover", "is_focal_weak", "sf_model_tested")
+_SCORES = (
+    *_WITHOUT_PARALLAX,
+    "parallax",
+    "relief",
+    "static_cover",
+    "depth_cover",
+    "is_without_parallax",
+    "is_focal_weak",
+    "sf_model_tested",
+)
 COLUMNS = tuple(SCORE + score for score in _SCORES)
+
+
+def lacks_depth(table: pa.Table) -> Bool[np.ndarray, " N"]:
+    """Marks the clips whose depth maps have no valid pixel."""
+    return (column(table, "is_without_parallax") > 0) | (column(table, "depth_cover") == 0)
 
 
 def find_untested(table: pa.Table) -> dict[str, Bool[np.ndarray, " N"]]:

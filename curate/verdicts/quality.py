@@ -20,7 +20,7 @@ from jaxtyping import Float, Float32, Int64
 from ...shared.labels.exclusions import ACROSS, Exclusion
 from ...shared.shards.index import SCORE
 from .. import frame_ranges
-from ..check import Check, describe_failure, thresholds_of
+from ..check import DEPTH, Check, describe_failure, thresholds_of
 from ..config import CurateRecipe
 from . import evidence, rules
 from .rules import JUDGED, Finding, JudgedTable
@@ -90,6 +90,8 @@ def quality(judged: JudgedTable, recipe: CurateRecipe) -> Float32[np.ndarray, " 
     factor = judged.annotated().astype(np.float32)
     is_lost = judged.failed > 0
     is_lost[:, JUDGED.index(ACROSS)] |= judged.regions[Exclusion(ACROSS)]
+    # A review overrules the checks, but cannot supply a label.
+    is_lost[judged.is_marked_keep & evidence.lacks_depth(judged.table)] |= np.isin(JUDGED, DEPTH)
     for finding in judged.findings:
         fails = finding.outcome == "fail"
         is_graded = finding.gate.partition(".")[0] in graded_checks or finding.gate == "degenerate.is_focal_weak"

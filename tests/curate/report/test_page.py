@@ -65,3 +65,13 @@ def test_each_mark_of_a_review_has_its_own_explanation(tmp_path: Path) -> None:
     for mark, clip in selected(out).items():
         (words,) = explain.plain_reasons(clip["reasons"])
         assert mark.removeprefix("wrong ") in words.lower()
+
+
+@pytest.mark.parametrize("score", [{"score_is_without_parallax": 1.0}, {"score_depth_cover": 0.0}])
+def test_keep_gives_a_clip_without_depth_neither_a_unit_nor_a_high_quality(tmp_path: Path, score: dict) -> None:
+    out = write(tmp_path, [row("whole", annotators=LABELS), row("blind", annotators=LABELS, **score)])
+    summary = select.curate(out, ALL, marks={"blind": "keep"})
+
+    assert summary.kept == 2
+    assert summary.scale_sources == {"arbitrary": 1}
+    assert summary.kept_qualities == {1.0: 1, 0.09: 1}
