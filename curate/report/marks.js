@@ -9,6 +9,9 @@ const Marks = (() => {
   // Chromium can give a page from disk an empty storage that keeps nothing, if it asks before the browser has registered
   // the page. An answer to another request shows that this has happened. Use no storage, and call no `start`, before it.
   const ready = Promise.allSettled([navigator.locks?.query()]);
+  // A button that kept the focus after a click would be pressed again by Space or Enter.
+  addEventListener("click", ({ target, detail }) => { if (detail) target.closest("button")?.blur(); });
+
   const bar = document.getElementById("reviews");
   if (!bar) return { ready, start() {}, of: () => [], storedOf: () => [], isChanged: () => false };  // the page belongs to no curated dataset
 
@@ -64,19 +67,37 @@ const Marks = (() => {
   const storedOf = (clip) => names(stored.marks.filter((given) => given.clip === clip));
   const isChanged = (clip) => changedClips.has(clip);
 
-  // Gives a mark, or takes it back if the clip is shown with it. Only wrong labels go together.
+  // Wrong labels go together. So do the stored marks, in which a written file can have added one to a `drop`.
+  const goTogether = (clip, marks) => marks.every((mark) => mark.startsWith("wrong ")) || marks.every((mark) => storedOf(clip).includes(mark));
+
+  // Gives a mark, or takes it back if the clip is shown with it. A mark that does not go with the clip's others replaces
+  // them. Until it is applied, it remembers the `earlier` reviews, so that a second press undoes the first.
   function toggle(clip, mark) {
-    const isGiven = !of(clip).includes(mark), isWrongLabel = (name) => name.startsWith("wrong ");
-    const stays = (other) => (isGiven ? isWrongLabel(mark) && isWrongLabel(other) : other !== mark);
+    const shown = of(clip), others = shown.filter((other) => other !== mark);
+    const earlier = marksByClip.get(clip)?.find((given) => given.earlier?.length)?.earlier ?? [];
+    if (shown.includes(mark) && others.length) setMarks(clip, others, earlier);
+    else if (shown.includes(mark)) setMarks(clip, earlier.at(-1) ?? [], earlier.slice(0, -1));
+    else if (!shown.length || goTogether(clip, [...shown, mark])) setMarks(clip, [...shown, mark], earlier);
+    else setMarks(clip, [mark], [...earlier, shown]);
+  }
+
+  // A change that is in no file yet is simply deleted. One that was saved may be applied, so another change must undo it.
+  function setMarks(clip, wanted, earlier) {
     const shown = marksByClip.get(clip) ?? [];
     const overruled = added.filter((given) => given.clip === clip && !shown.includes(given));
     const unsaved = new Set(readChanges().filter((change) => change.isUnsaved).map(({ id }) => id));
-    for (const { id } of [...shown.filter((given) => !stays(given.mark)), ...overruled]) {
-      record(id, unsaved.has(id) ? null : { clip });  // a mark that is in no file needs no withdrawal
+    for (const { id } of [...shown.filter(({ mark }) => !wanted.includes(mark)), ...overruled]) {
+      record(id, unsaved.has(id) ? null : { clip, isUnsaved: true });
     }
-    if (isGiven) record(newId(), { clip, mark, labels: stored.labels[clip], isUnsaved: true });
+    for (const mark of wanted.filter((mark) => !of(clip).includes(mark))) {
+      const restored = stored.marks.filter((given) => given.clip === clip && given.mark === mark && unsaved.has(given.id));
+      for (const given of restored) {
+        record(given.id, null);
+        given.earlier = earlier;  // only while this page is open, because the clip has no change to store
+      }
+      if (!restored.length) record(newId(), { clip, mark, labels: stored.labels[clip], earlier, isUnsaved: true });
+    }
     show();
-    return isGiven;
   }
 
   function newId() {
@@ -103,7 +124,7 @@ const Marks = (() => {
   // The file holds all changes that the dataset has not applied, so it makes all earlier files unnecessary.
   function save() {
     show();
-    for (const { id, clip, mark, labels } of added) record(id, { clip, mark, labels });
+    for (const { id, isUnsaved, ...change } of [...added, ...withdrawn]) record(id, change);
     onbeforeunload = null;
     const link = document.createElement("a");
     link.href = URL.createObjectURL(new Blob([fileText()], { type: "application/json" }));
@@ -111,20 +132,16 @@ const Marks = (() => {
     link.click();
   }
 
-  // `current` returns the element around the buttons that a key presses, if any. `marked` is called after each press.
-  function start({ current, marked = () => {} }) {
-    function press(button, byKey) {
-      const group = button.closest(".marks"), { mark } = button.dataset;
-      marked({ group, mark, isGiven: toggle(group.dataset.clip, mark), byKey });
-    }
-
-    addEventListener("click", ({ target }) => { if (target.matches(".marks button")) press(target, false); });
+  // `current` returns the element around the buttons that a key presses, if any.
+  function start({ current }) {
+    const press = (button) => toggle(button.closest(".marks").dataset.clip, button.dataset.mark);
+    addEventListener("click", ({ target }) => { if (target.matches(".marks button")) press(target); });
     addEventListener("keydown", (event) => {
       if (event.ctrlKey || event.metaKey || event.altKey || event.repeat || event.defaultPrevented) return;
-      if (event.target.matches?.("textarea, input:not([type=range], [type=radio], [type=checkbox])")) return;
+      if (event.target.matches?.("select, textarea, input:not([type=range], [type=radio], [type=checkbox])")) return;
       const key = event.key.toLowerCase();
       const button = [...(current()?.querySelectorAll(".marks button") ?? [])].find(({ dataset }) => dataset.key === key);
-      if (button) press(button, true);
+      if (button) press(button);
       else if (key === "s" && !bar.hidden) save();
       else return;
       event.preventDefault();

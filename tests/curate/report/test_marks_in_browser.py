@@ -54,7 +54,7 @@ def curate(out: Path, file: Path | None = None, *, fresh: bool = False) -> dict[
     return {clip: {marks} if isinstance(marks, str) else set(marks) for clip, marks in written.items()}
 
 
-def by_hand(out: Path, **marks: str | list[str]) -> dict[str, set[str]]:
+def by_hand(out: Path, **marks: reviews.Review) -> dict[str, set[str]]:
     """Edits the dataset's own file of marks, where a review may be repeated, and curates."""
     edited = reviews.read_stored(str(out)).with_written(marks)
     (out / reviews.STORED).write_text(json.dumps(edited.as_written))
@@ -278,12 +278,52 @@ def test_curate_says_whether_a_file_changes_anything(browser: Browser, tmp_path:
         curate(out, saved)
 
 
+@pytest.mark.parametrize("is_applied", [False, True])
+@pytest.mark.parametrize("keys", ["cm", "d", "x", "k"])
+def test_a_second_press_undoes_the_first(browser: Browser, tmp_path: Path, keys: str, is_applied: bool) -> None:
+    out = make_dataset(tmp_path / "out")
+    browser.open(write_page(out))
+    browser.key(*keys)
+    before = pressed(browser)
+    if is_applied:
+        curate(out, save(browser, tmp_path / "first.json"))
+        browser.open(write_page(out))
+
+    for presses in ("kk", "xx", "dd", "cc", "mm", "xkkx", "dmdm"):
+        browser.key(*presses)
+        assert pressed(browser) == before, presses
+        assert browser.run("document.getElementById('reviews').hidden") == is_applied, presses
+
+
+def test_a_change_can_be_undone_after_it_was_saved(browser: Browser, tmp_path: Path) -> None:
+    out = make_dataset(tmp_path / "out")
+    before = by_hand(out, a=("wrong camera", "wrong mask"))
+    page = write_page(out)
+    browser.open(page)
+    browser.key("x")
+    assert curate(out, save(browser, tmp_path / "first.json")) == {"a": {"drop"}}
+
+    browser.open(page)
+    browser.key("x")
+    assert curate(out, save(browser, tmp_path / "second.json")) == before
+
+
+def test_a_second_press_restores_a_drop_beside_a_wrong_label(browser: Browser, tmp_path: Path) -> None:
+    out = make_dataset(tmp_path / "out")
+    before = by_hand(out, a=("drop", "wrong mask"))
+    browser.open(write_page(out))
+    browser.key(*"xxmm")
+    assert pressed(browser) == before
+
+
 @dataclass(eq=False)
 class Opinion:
     """One press of a button, or one mark in a file written by hand."""
 
     clip: str
     mark: str
+    earlier: tuple[set[str], ...] = ()
+    """The reviews that come back when it is taken back, the latest last."""
 
 
 @dataclass
@@ -319,6 +359,8 @@ def test_pages_and_dataset_agree_with_a_model_over_any_history(browser: Browser,
     dataset, reviewer = Knowledge(), Knowledge()
     tabs = [(write_page(out, "0"), dataset)]
     downloads: list[tuple[Path, Knowledge]] = []
+    remembered: dict[Opinion, tuple[set[str], ...]] = {}  # by the open page, for stored opinions that it restored
+    unsaved: list[Opinion] = []  # those that were ended since the last download
     address, page = tabs[0]
     browser.open(address)
 
@@ -327,19 +369,36 @@ def test_pages_and_dataset_agree_with_a_model_over_any_history(browser: Browser,
         clip, mark = rng.choice(CLIPS), rng.choice(["keep", "drop", *WRONG])
         if action == "mark":
             shown = page.told(reviewer).current(clip)
-            same = [opinion for opinion in shown if opinion.mark == mark]
-            replaced = same or [opinion for opinion in shown if not {opinion.mark, mark} <= {*WRONG}]
-            refused = [opinion for opinion in reviewer.current(clip) if opinion not in shown + page.heard + page.over]
-            reviewer = Knowledge(
-                reviewer.heard + [Opinion(clip, mark)] * (not same), reviewer.over + replaced + refused
+            marks, stored = {opinion.mark for opinion in shown}, page.marks().get(clip, ())
+            memories = (remembered.get(one, () if one in page.heard else one.earlier) for one in shown)
+            earlier = next(filter(None, memories), ())
+            if marks == {mark} and earlier:
+                wanted, earlier = earlier[-1], earlier[:-1]
+            elif marks <= {mark} or mark in marks or any({mark, *marks} <= {*together} for together in (WRONG, stored)):
+                wanted = marks ^ {mark}
+            else:
+                wanted, earlier = {mark}, (*earlier, marks)
+            ended = [opinion for opinion in shown if opinion.mark not in wanted]
+            ended += [opinion for opinion in reviewer.current(clip) if opinion not in shown + page.heard + page.over]
+            restored = [
+                opinion for opinion in page.current(clip) if opinion in unsaved and opinion.mark in wanted - marks
+            ]
+            new = [Opinion(clip, name, earlier) for name in sorted(wanted - marks - {one.mark for one in restored})]
+            heard, over, unsaved = (
+                [opinion for opinion in opinions if opinion not in restored]
+                for opinions in (reviewer.heard + new, reviewer.over + ended, unsaved + ended)
             )
+            reviewer = Knowledge(heard, over)
+            remembered |= dict.fromkeys(restored, earlier)
             click(browser, clip, mark)
         elif action == "open":
             address, page = rng.choice(tabs[-3:])
+            remembered.clear()
             browser.open(address)
         elif action == "save" and not browser.run("document.getElementById('reviews').hidden"):
             unknown = [opinion for opinion in reviewer.heard if opinion not in page.heard + page.over]
             ended = [opinion for opinion in reviewer.over if opinion not in page.over]
+            unsaved = [opinion for opinion in unsaved if opinion not in ended]
             downloads.append((save(browser, tmp_path / f"{step}.json"), Knowledge(unknown, ended)))
         elif action == "apply" and downloads:
             file, news = rng.choice([downloads[-1], rng.choice(downloads)])
@@ -349,7 +408,7 @@ def test_pages_and_dataset_agree_with_a_model_over_any_history(browser: Browser,
         elif action == "write":
             mark = rng.choice([mark, mark, "none"])
             before = dataset.current(clip)
-            ended = [one for one in before if one.mark != mark and not {one.mark, mark} <= {*WRONG}]
+            ended = [one for one in before if one.mark != mark and (mark not in WRONG or one.mark == "keep")]
             is_new = mark not in ("none", *(one.mark for one in before))
             dataset = dataset.told(Knowledge([Opinion(clip, mark)] * is_new, ended))
             assert by_hand(out, **{clip: mark}) == dataset.marks()
