@@ -490,6 +490,7 @@ addEventListener("keydown", (event) => {
   const keys = {
     " ": play, ArrowLeft: () => seek(Number($("time").value) - 1), ArrowRight: () => seek(Number($("time").value) + 1),
     v: ride, r: reset, "+": () => zoom(0.85), "-": () => zoom(1.18),
+    Escape: () => document.querySelectorAll(".labels .large").forEach((panel) => panel.click()),
   };
   if (!keys[event.key] || (event.key === " " && event.target.matches("button, summary"))) return;  // Space presses these
   event.preventDefault();

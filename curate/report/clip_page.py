@@ -29,6 +29,7 @@ from ..verdicts.explain import (
 )
 from .panels import Video, WeightedClip, mosaic
 from .scene import Scene, build_scene
+from .strips import SCENE_FLOW_COLORS
 
 LARGEST_PANEL = 640
 """The longer side of a label's panel, in pixels."""
@@ -126,6 +127,7 @@ def page(
         pieces=pieces,
         notes=notes,
         reviews=reviews,
+        scene_flow_colors=SCENE_FLOW_COLORS,
         tables=[{"title": "Clip", "rows": _clip_table(row)}, {"title": "Labels", "rows": label_rows}],
         checks=[check for check in checks if check["scores"]],
         scripts=[Markup(script) for script in scripts],

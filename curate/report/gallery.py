@@ -49,7 +49,7 @@ class Card:
     """Why a clip that has labels lacks its strip or its preview."""
     strip: Strip | None = None
     groups: tuple[str, ...] = ()
-    """The keys of the `listing.GROUPS` for which the clip is listed. A clip without labels is in none."""
+    """The keys of the `listing.GROUPS` for which the clip is listed."""
     near: str = ""
     """In the group `near`, the score that is close to its threshold, such as `size_error 0.68, threshold 0.7`."""
     original: str = ""
@@ -66,8 +66,10 @@ def build_cards(target: Output, recipe: CurateRecipe, scores: pa.Table | None = 
     labeled = [clip.row for clip in listed if clip.row["parts"]]
     files = previews.Previews(target, recipe)
     strips = files.write_strips(labeled)
-    # The groups have taken turns, so the first clips include some of each.
-    views = files.write_views([row for row in labeled if row["clip_id"] in strips][: recipe.report.previews])
+    # The groups have taken turns, so the first clips include some of each. Those that can be shown in 3-D go first.
+    readable = [row for row in labeled if row["clip_id"] in strips]
+    readable.sort(key=lambda row: not strips[row["clip_id"]].has_geometry)
+    views = files.write_views(readable[: recipe.report.previews])
     files.delete_others()
 
     damage = privacy.anonymize(files.errors)

@@ -12,7 +12,7 @@ from ...shared.labels import visualize
 from ...shared.labels.exclusions import Frames
 from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.labels.weights import LabelWeights, Weight
-from ...shared.shards import kept
+from ...shared.shards import exclusion_columns, kept
 from ...shared.shards.row_types import SelectionRow
 from ..verdicts import explain
 
@@ -33,6 +33,16 @@ def find_frames_with_depth(selected: SelectionRow) -> list[Frames]:
     if explain.verdict_of(selected) == explain.DROPPED:
         return []
     return kept.usable_ranges(selected, (("depth",),), min_frames=1, partial_clips=True)
+
+
+def hides_object_motion(selected: SelectionRow | None) -> bool:
+    """Returns whether a clip is used without the scene flow of its objects, so that the viewer must not draw that."""
+    if selected is None or explain.verdict_of(selected) == explain.DROPPED:
+        return False
+    frames = selected.get("trusted_frames")
+    if frames is None or exclusion_columns.lacks_label(selected, "scene_flow"):
+        return explain.lacks_object_motion(selected)
+    return not (frames["scene_flow"] or selected.get("across_frames"))
 
 
 def weigh_depth(clip: AnnotatedClip, selected: SelectionRow | None, pixels: PixelFilter) -> Weight:

@@ -21,9 +21,9 @@ from ..config import CurateRecipe
 from ..find import read_index_rows
 from ..verdicts import explain, reviews
 from . import clip_page, strips
-from .panels import WeightedClip, draw_panels, weigh_depth
+from .panels import WeightedClip, draw_panels, hides_object_motion, weigh_depth
 
-FORMAT = 9
+FORMAT = 10
 """The version of the strips and of the viewer's data. Raising it draws all of them anew."""
 VIEW_THREADS = 2
 """The number of threads that make 3-D views. Each holds a whole clip in memory."""
@@ -57,9 +57,7 @@ class Previews:
         readable = self._update(rows, "jpg", self._draw_strip, max(1, min(limits.num_cores(), fit_in_memory)))
         return {
             row["clip_id"]: strips.Strip(
-                file=f"clips/{_name(row)}.jpg",
-                frames=strips.choose_frames(row["num_frames"]),
-                notes=self._target.results[_path(row, "jpg")].facts["notes"],
+                file=f"clips/{_name(row)}.jpg", **self._target.results[_path(row, "jpg")].facts
             )
             for row in readable
         }
@@ -112,12 +110,11 @@ class Previews:
         return readable
 
     def _draw_strip(self, row: SelectionRow) -> _Drawn:
-        jpeg, notes = strips.draw(self._target.folder, row, self._recipe.pixels)
-        return _Drawn(jpeg, {"notes": notes})
+        return _Drawn(*strips.draw(self._target.folder, row, self._recipe.pixels))
 
     def _draw_view(self, row: SelectionRow) -> _Drawn:
         clip = shards.read_clip(self._target.folder, row, _VIEW_PARTS | self._recipe.pixels.parts)
-        weighted = WeightedClip(clip, weigh_depth(clip, row, self._recipe.pixels), explain.lacks_object_motion(row))
+        weighted = WeightedClip(clip, weigh_depth(clip, row, self._recipe.pixels), hides_object_motion(row))
         return _Drawn(clip_page.encode_for_viewer(weighted, draw_panels(*weighted)).encode(), {})
 
     def _fingerprint(self, row: SelectionRow) -> str:
@@ -126,7 +123,7 @@ class Previews:
         labels = (row["work_key"], row["shard"], row["parts"], tar_version)
         usage = (
             explain.verdict_of(row) == explain.DROPPED,
-            explain.lacks_object_motion(row),
+            hides_object_motion(row),
             sorted(map(str, exclusion_columns.decode(row))),
             row.get("untested_weight"),
             self._recipe.pixels,

@@ -2,7 +2,7 @@
 
 import math
 from dataclasses import dataclass, replace
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import cv2
 import numpy as np
@@ -41,10 +41,14 @@ class Picture(NamedTuple):
     legend: str
 
 
+SCENE_FLOW_COLORS = (
+    "White is at rest. As the first camera sees it, green moves right, purple left, blue down, olive up, red away, "
+    "and teal toward the camera."
+)
 PICTURES = (
     Picture("Motion mask", "Moving objects are colored, and overlays are yellow. A checkerboard means unknown motion."),
     Picture("Depth", "Red is near, and blue is far. A single color means a flat scene."),
-    Picture("Scene flow", "White is static. The color gives the direction of the motion."),
+    Picture("Scene flow", SCENE_FLOW_COLORS),
     Picture("Camera path", "The scene from above, with the path in white and this frame's field of view."),
 )
 LEGEND = "Stripes mark what is excluded from training. Dark gray means that there is no label."
@@ -60,7 +64,9 @@ class Strip:
     file: str
     """The image's path, relative to the report. A tile has the shape of the clip's frames."""
     frames: list[int]
-    """The frame of the clip that each row shows."""
+    """The frame that each row shows, by its number in the source video."""
+    has_geometry: bool
+    """Whether the clip has the cameras and the depth that a 3-D view needs."""
     notes: list[list[str]]
     """For each row and column, a few words such as `excluded` or `no depth`, or an empty string."""
 
@@ -83,12 +89,8 @@ class _Moment(NamedTuple):
     weights: LabelWeights
 
 
-def choose_frames(num_frames: int) -> list[int]:
-    return [0, num_frames // 2, num_frames - 1]
-
-
-def draw(dataset_folder: str, row: SelectionRow, pixels: PixelFilter) -> tuple[bytes, list[list[str]]]:
-    """Draws the strip of a curated clip, and returns its JPEG file and the `notes` of its tiles.
+def draw(dataset_folder: str, row: SelectionRow, pixels: PixelFilter) -> tuple[bytes, dict[str, Any]]:
+    """Draws the strip of a curated clip, and returns its JPEG file and the other fields of its `Strip`.
 
     Raises InputError if the clip cannot be read.
     """
@@ -98,7 +100,12 @@ def draw(dataset_folder: str, row: SelectionRow, pixels: PixelFilter) -> tuple[b
     columns = (painter.draw_masks(), depths, painter.draw_scene_flows(), painter.draw_paths(cameras))
 
     image = np.hstack([np.vstack([tile.image for tile in column]) for column in columns])
-    return _encode(image), [[tile.note for tile in tiles] for tiles in zip(*columns)]
+    has_depth = any(moment.pair.depth is None or moment.pair.depth.valid.any() for moment in moments)
+    return _encode(image), {
+        "frames": [int(moment.pair.frames[moment.position]) for moment in moments],
+        "has_geometry": cameras is not None and has_depth and not exclusion_columns.lacks_label(row, "depth"),
+        "notes": [[tile.note for tile in tiles] for tiles in zip(*columns)],
+    }
 
 
 def _encode(image: Image) -> bytes:
@@ -113,7 +120,7 @@ def _encode(image: Image) -> bytes:
 
 def _read_moments(dataset_folder: str, row: SelectionRow, pixels: PixelFilter) -> tuple[list[_Moment], Cameras | None]:
     """Decodes only the frames that a strip shows, and the cameras of the whole clip."""
-    frames = choose_frames(row["num_frames"])
+    frames = [0, row["num_frames"] // 2, row["num_frames"] - 1]
     starts = [max(0, min(frame, row["num_frames"] - 2)) for frame in frames]
     stored = shards.read_members(dataset_folder, row, PARTS | pixels.parts)
     try:

@@ -15,9 +15,8 @@ from ...curate import choices
 from ...curate.config import CurateRecipe
 from ...curate.find import find_row
 from ...curate.report import clip_page
-from ...curate.report.panels import WeightedClip, weigh_depth
+from ...curate.report.panels import WeightedClip, hides_object_motion, weigh_depth
 from ...curate.report.scene import build_scene
-from ...curate.verdicts.explain import lacks_object_motion
 from ...shared import files, output, shards
 from ...shared.clip import AnnotatedClip
 from ...shared.dataset.folder import DatasetFolder, locate
@@ -209,7 +208,7 @@ def _as_clip(dataset_folder: str, shot: shots.Shot) -> WeightedClip:
     else:
         weighted = WeightedClip(clip := next(shot.clips()), weigh(clip))
     verdicts = (find_selected(dataset_folder, row["clip_id"]) for row in shot.rows)
-    return weighted._replace(lacks_object_motion=is_curated and all(map(lacks_object_motion, verdicts)))
+    return weighted._replace(lacks_object_motion=is_curated and all(map(hides_object_motion, verdicts)))
 
 
 def _read_recipe(dataset_folder: str) -> CurateRecipe:

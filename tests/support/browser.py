@@ -16,7 +16,7 @@ FLAGS = (
     "--remote-debugging-pipe", "--no-first-run", "--disable-background-networking", "--hide-scrollbars",
     "--autoplay-policy=no-user-gesture-required",
 )  # fmt: skip
-KEY_CODES = {"Tab": 9, "Enter": 13, "ArrowLeft": 37, "ArrowUp": 38, "ArrowRight": 39, "ArrowDown": 40}
+KEY_CODES = {"Tab": 9, "Enter": 13, "Escape": 27, "ArrowLeft": 37, "ArrowUp": 38, "ArrowRight": 39, "ArrowDown": 40}
 """Without its code, a key reaches the page's scripts, but the browser itself does nothing with it."""
 
 

@@ -33,3 +33,16 @@ def test_pages_follow_a_change_of_the_verdict_on_the_motion(tmp_path):
             assert ("No usable scene flow" in panels) == is_lost
             assert {"flow", "paths", "few_tracks"}.isdisjoint(layers) == is_lost
             assert {"camera", "dynamic"} <= layers
+
+
+def test_the_viewer_draws_no_motion_after_the_review_wrong_camera(tmp_path):
+    clip = jointed.scene(0, action="walks", camera="traveling", frames=9, height=64, width=96).clip
+    out = write_run(tmp_path / "out", clip)
+    (tmp_path / "reviews.json").write_text(json.dumps({clip.id: "wrong camera"}))
+    command.worldreel("curate", out, "--reviews", tmp_path / "reviews.json", code=1)  # no clip is kept
+    command.worldreel("look", out, "--to", tmp_path / "look")
+
+    for page in (tmp_path / "look/index.html", *tmp_path.glob("out/report/clips/*.js")):
+        panels, layers = read_drawing(page.read_text())
+        assert "No usable scene flow" in panels
+        assert {"flow", "paths", "few_tracks"}.isdisjoint(layers)

@@ -113,6 +113,17 @@ def test_a_review_does_not_change_which_clips_open_in_3d(tmp_path: Path) -> None
     assert with_page(**dict.fromkeys(chosen, "drop")) == chosen
 
 
+def test_clips_with_depth_get_the_3d_views_first(tmp_path: Path) -> None:
+    clip = scene.tiny(frames=5)
+    empty = replace(clip.depth, z=np.zeros_like(clip.depth.z), valid=np.zeros_like(clip.depth.valid))
+    blind = (
+        replace(clip, id=f"blind{number}", depth=empty if number % 2 else None, motion=None) for number in range(8)
+    )
+    folder = store(tmp_path, replace(clip, id="whole"), *blind)
+
+    assert [card.clip_id for card in report(folder, "report.previews=1") if card.preview] == ["whole"]
+
+
 def test_a_flat_wall_a_missed_object_and_an_overlay_stand_out(tmp_path: Path) -> None:
     clip = scene.tiny()
     overlay = np.zeros(clip.shape, bool)
@@ -176,7 +187,7 @@ def test_a_label_is_excluded_only_in_the_rows_of_its_frames(tmp_path: Path) -> N
     columns = exclusion_columns.encode_labels([Exclusion("depth", Frames(3, 5))], LABELS, 9)
     (row,) = pa.Table.from_pylist([listed.row | columns], selection.CURATED).to_pylist()
 
-    _, tile_notes = strips.draw(folder, row, RECIPE.pixels)
+    tile_notes = strips.draw(folder, row, RECIPE.pixels)[1]["notes"]
 
     assert [of_frame[DEPTH] for of_frame in tile_notes] == ["", "excluded", ""]
 

@@ -150,6 +150,9 @@ def test_panels_are_as_tall_as_the_3d_view_and_one_enlarges_without_distortion(
     for side in ("right", "bottom"):
         assert box("video")[side] == pytest.approx(enlarged[side], abs=1)
 
+    browser.key("Escape")
+    assert box(".labels button") == panel
+
 
 def test_a_hole_has_the_color_around_it_and_dots_that_no_surface_has(browser: Browser, tmp_path: Path) -> None:
     clip = scene.tiny("static")
@@ -263,13 +266,18 @@ def test_viewer_of_a_report_marks_its_clip_and_shows_the_stored_review(
     assert marking.pressed(browser) == {"blind": {"drop"}}
     assert browser.run("$('reviews').hidden")
 
+    browser.click("[data-mark=keep]")
+    browser.key(" ")
+    assert marking.pressed(browser) == {"blind": {"keep"}}
+    assert not browser.run("video.paused"), "Space plays, also after a click on a button"
+
     browser.open(f"{look.look(out, 'blind', str(tmp_path / 'look')).as_uri()}#0")
     browser.key("x")
     assert browser.run("document.querySelectorAll('.marks, #reviews').length") == 0, "this page is no part of a dataset"
     assert browser.errors == []
 
 
-@pytest.mark.parametrize(("width", "height"), [(1280, 800), (1280, 620), (390, 700)])
+@pytest.mark.parametrize(("width", "height"), [(1280, 800), (1280, 620), (740, 760), (390, 700)])
 def test_controls_cover_no_caption_and_fit_a_desktop_window(
     browser: Browser, tmp_path: Path, width: int, height: int
 ) -> None:
@@ -290,6 +298,21 @@ def test_controls_cover_no_caption_and_fit_a_desktop_window(
         assert labels["bottom"] <= bar["top"]
         assert browser.run("document.documentElement.scrollWidth") <= width
         assert layers["bottom"] <= height or width < 700, "only a phone has to scroll"
+    finally:
+        browser.size(900, 600)
+
+
+@pytest.mark.parametrize(("width", "height"), [(660, 670), (350, 600)], ids=["tablet", "phone"])
+def test_an_embedded_viewer_shows_all_panels_and_controls(
+    truth: AnnotatedClip, browser: Browser, tmp_path: Path, width: int, height: int
+) -> None:
+    page = viewer.show(truth, str(tmp_path))
+    browser.size(width, height)
+    try:
+        browser.open(f"{page.as_uri()}#0")
+        browser.run("document.body.classList.add('embedded')")
+        browser.run(PIXELS)
+        assert browser.box("#layers")["bottom"] <= height
     finally:
         browser.size(900, 600)
 
