@@ -2,7 +2,7 @@
 
 import re
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
 from ...shared.process.terminal import number
@@ -13,6 +13,7 @@ from .gallery import Card
 from .listing import GROUPS
 
 _VERDICTS = (KEPT, FLAGGED, PARTLY_USABLE, DROPPED)
+_REVIEWS = ("unmarked", "marked", "not applied yet", *MARKS)
 
 
 class ListedGroup(NamedTuple):
@@ -67,7 +68,7 @@ def facets_of(card: Card) -> dict[str, Sequence[str]]:
     }
 
 
-def build_menus(cards: Sequence[Card], *, has_reviews: bool) -> list[Menu]:
+def build_menus(cards: Sequence[Card], video_names: Mapping[str, str], *, has_reviews: bool) -> list[Menu]:
     """Builds a menu of the values that the listed clips have, for each filter that has some."""
     facets = [facets_of(card) for card in cards]
 
@@ -78,9 +79,9 @@ def build_menus(cards: Sequence[Card], *, has_reviews: bool) -> list[Menu]:
     menus = [
         Menu("verdict", "any verdict", {text: text for text in map(str.capitalize, _VERDICTS)}),
         menu("reason", "reason"),
-        menu("source", "source", lambda source: source.rpartition("/")[2]),
+        menu("source", "source", lambda source: video_names[source]),
         menu("camera", "camera motion", camera_phrase),
         menu("class", "class", lambda name: name.replace("_", " ")),
-        Menu("review", "any review", {value: value for value in ("unmarked", "marked", *MARKS) if has_reviews}),
+        Menu("review", "any review", {value: value for value in _REVIEWS if has_reviews}),
     ]
     return [menu for menu in menus if menu.options]

@@ -37,7 +37,7 @@ GROUPS = {
     "best": Group("Best scores", "The clips with the highest quality score. The checks can miss a wrong label."),
     "near": Group("Near a threshold", "Clips that barely passed or barely failed a check."),
     "flagged": Group("Flagged", "A random sample of the clips that have a suspicious score, but fail no check."),
-    "failed": Group("Not kept", "A random sample of the clips that a check or a filter rejects."),
+    "failed": Group("Rejected before review", "A random sample of the clips that are not kept if reviews are ignored."),
 }
 NEAR = 0.25
 """How far a score may be from its threshold to be near it, as a fraction of the error that the threshold allows."""
@@ -89,7 +89,8 @@ def choose(dataset_folder: str, recipe: CurateRecipe, scores: pa.Table | None) -
     }
 
     groups = _take_turns(rankings, recipe.report.clips)
-    groups |= {position: [] for position in range(len(labeled), sample.size)[: recipe.report.clips - len(groups)]}
+    unlabeled = range(len(labeled), sample.size)[: recipe.report.clips - len(groups)]
+    groups |= {position: ["failed"] for position in unlabeled}
     rows = sample.read(_COLUMNS, np.array(list(groups))).to_pylist()
     return [
         ListedClip(

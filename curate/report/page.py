@@ -1,7 +1,8 @@
 """The page that explains a selection: clips to review, the statistics, and every score with its thresholds."""
 
 import copy
-from collections.abc import Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import yaml
@@ -66,6 +67,8 @@ def page(
     dropped = ("Why clips are not kept", "A clip can count for several reasons.", _build_reason_bars(summary, "fail"))
     flagged = ("Why clips are flagged", _FLAGGED[recipe.keep], _build_reason_bars(summary, "flag"))
     stored_reviews = reviews.for_page(out, [card.clip_id for card in cards])
+    sources = {card.source for card in cards} | {group["name"] for group in summary.composition.get("source", ())}
+    video_names = _name_videos(sources)
     return pages.get_template("report.html").render(
         out=privacy.public_name(files.absolute(out)).rpartition("/")[2],
         facts=[
@@ -82,7 +85,8 @@ def page(
         cards=cards,
         listed={card.clip_id for card in cards},
         groups=filters.describe_groups(cards, sum(summary.outcome.values())),
-        menus=filters.build_menus(cards, has_reviews=stored_reviews is not None),
+        menus=filters.build_menus(cards, video_names, has_reviews=stored_reviews is not None),
+        video_names=video_names,
         facets_of=filters.facets_of,
         is_portrait=_is_portrait,
         pictures=strips.PICTURES,
@@ -109,6 +113,13 @@ def page(
         command=terminal.command,
         number=terminal.number,
     )
+
+
+def _name_videos(sources: Collection[str]) -> dict[str, str]:
+    """Shortens each public name of a video to its file name, unless another video has that too."""
+    names = {source: source.rpartition("/")[2] for source in sources}
+    counts = Counter(names.values())
+    return {source: name if counts[name] == 1 else source for source, name in names.items()}
 
 
 def _is_portrait(card: Card) -> bool:

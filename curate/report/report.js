@@ -10,6 +10,7 @@ const PRELOADED = 6;  // the number of clips ahead whose pictures are loaded
 let shown = articles;
 let current = articles[0];  // the reader's place in the list, which may have been scrolled out of sight
 let player;
+let usesKeys = false;  // whether the last input came from the keyboard
 
 const count = (number, noun) => `${number} ${noun}${number === 1 ? "" : "s"}`;
 
@@ -18,6 +19,7 @@ const count = (number, noun) => `${number} ${noun}${number === 1 ? "" : "s"}`;
 function facetsOf(article) {
   const { id } = article.dataset;
   const review = Marks.of(id).length ? ["marked", ...Marks.of(id)] : ["unmarked"];
+  if (Marks.isChanged(id)) review.push("not applied yet");
   return { ...facets.get(article), review };
 }
 
@@ -100,13 +102,13 @@ function goTo(article) {
   focusList();
 }
 
-// Returns false beyond the ends of the list, where the arrow keys scroll as on any page.
+// Returns false above the first clip and outside the list, where the arrow keys scroll as on any page.
 function move(by) {
   const box = current?.getBoundingClientRect();
   const isAhead = by > 0 ? box?.top > 0 : box?.bottom < innerHeight;
   const next = outlined() ? shown[shown.indexOf(current) + by] : isAhead && current;
   if (next) goTo(next);
-  return Boolean(next);
+  return Boolean(next || (by > 0 && outlined()));
 }
 
 function followScrolling() {
@@ -205,6 +207,8 @@ function showOriginal(id) {
 
 // Returns false for a key that is left to the browser.
 function press({ key, target }) {
+  if (key === "Escape") focusList();
+  if (target.matches("select")) return false;  // a menu takes letters and arrows as a choice
   const isSideways = key === "ArrowRight" || key === "ArrowLeft";
   if (isSideways && target.matches("#filters input:focus-visible")) return false;  // they step through the groups
   if (key === "ArrowDown" || key === "ArrowUp") return move(key === "ArrowDown" ? 1 : -1);
@@ -218,17 +222,16 @@ function press({ key, target }) {
   return true;
 }
 
+addEventListener("pointerdown", () => { usesKeys = false; });
 addEventListener("keydown", (event) => {
+  usesKeys = true;
   if (event.ctrlKey || event.metaKey || event.altKey) return;
-  // A closed menu would take letters and arrows as a new choice. Space and Enter open it.
-  const leavesMenu = event.target.matches("select") && /^(\S|Arrow.*)$/.test(event.key);
-  if (leavesMenu) focusList();
   if (press(event)) event.preventDefault();
 });
 
-filters.onchange = ({ target }) => {
+filters.onchange = () => {
   startAtFirstClip();
-  if (!target.matches("input:focus-visible")) focusList();  // the arrow keys step through the groups
+  if (!usesKeys) focusList();  // otherwise the rest of a typed word would mark a clip
 };
 $("moments").onchange = ({ target }) => {
   setPlaying(target === play && play.checked);

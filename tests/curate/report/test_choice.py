@@ -93,3 +93,4 @@ def test_clips_without_labels_are_listed_only_if_there_is_room(tmp_path: Path) -
     listed = choose(out)
     assert len(listed) == 22
     assert members(listed, "random") == {"a", "b"}
+    assert members(listed, "failed") == listed.keys() - {"a", "b"}

@@ -47,6 +47,7 @@ def build_clips() -> Iterator[AnnotatedClip]:
             rgb=np.stack([cv2.resize(block, clip.shape[:0:-1]) for block in blocks]),
             source=f"/videos/{SCRIPT if number == 0 else number}.mp4",
             caption=SCRIPT,
+            frames=np.arange(100, 109),
             scores={**clip.scores, **FAULTS.get(number % 10, {})},
         )
 
@@ -119,8 +120,8 @@ def scroll_to(browser: Browser, selector: str) -> None:
 
 
 def choose(browser: Browser, menu: str, value: str) -> None:
-    """Leaves a menu as a person's choice does: changed, and with the focus."""
-    change = "it.dispatchEvent(new Event('change', { bubbles: true }))"
+    """Leaves a menu as a choice with the mouse does: changed, and with the focus."""
+    change = "['pointerdown', 'change'].map((type) => it.dispatchEvent(new Event(type, { bubbles: true })))"
     each(browser, f"select[name={menu}]", f"(it.focus(), it.value = {json.dumps(value)}, {change})")
     settle(browser)
 
@@ -177,7 +178,7 @@ def test_every_clip_has_named_pictures_and_buttons_and_nothing_is_fetched(browse
 def test_keys_show_the_first_middle_and_last_frame(browser: Browser, curated: Path, clip_id: str) -> None:
     scroll_to(browser, card(clip_id))
     browser.point_at(card(clip_id))
-    for moment, frame in ((2, 8), (0, 0), (1, 4)):
+    for moment, frame in ((2, 108), (0, 100), (1, 104)):
         browser.key("ArrowRight")
         assert_shows_moment(browser, curated, moment)
         assert each(browser, f"{card(clip_id)} .head .by-moment", "it.innerText") == [str(frame)]
@@ -199,12 +200,39 @@ def test_keys_mark_only_the_outlined_clip(browser: Browser) -> None:
     place = browser.box(button)
     browser.click(button)
     assert browser.box(button)["left"] == pytest.approx(place["left"], abs=10), "it stays under the pointer"
+    each(browser, button, "it.focus()")
     browser.key("Enter")
     assert pressed(browser) == [], "Enter presses the focused button"
     browser.point_at(card(order[1]))
     assert outlined(browser) == [order[1]]
     browser.key("x", " ")
     assert pressed(browser) == [[order[1], "drop"]]
+
+
+def test_space_does_not_press_the_button_that_was_clicked(browser: Browser) -> None:
+    browser.click(f"{OUTLINED} [data-mark=drop]")
+    browser.key(" ")
+    assert pressed(browser) == [[listed(browser)[0], "drop"]]
+
+
+def test_typing_in_a_menu_chooses_a_filter_and_marks_nothing_until_escape(browser: Browser) -> None:
+    browser.key("f", "Tab", *"dropped")
+    assert pressed(browser) == []
+    assert listed(browser) == listed(browser, "[data-verdict=Dropped]")
+
+    browser.key("Escape", "k")
+    first, *_ = listed(browser)
+    assert pressed(browser) == [[first, "keep"]]
+    choose(browser, "review", "not applied yet")
+    assert listed(browser) == [first]
+
+
+def test_the_down_arrow_stops_at_the_last_clip(browser: Browser) -> None:
+    choose(browser, "reason", "Duplicates another clip")
+    browser.run("addEventListener('keydown', (event) => { window.scrolls = !event.defaultPrevented; })")
+    browser.key("ArrowDown")
+    assert not browser.run("scrolls")
+    assert outlined(browser) == listed(browser)
 
 
 def test_keys_mark_no_clip_that_is_out_of_sight_or_filtered_out(browser: Browser) -> None:
@@ -221,7 +249,6 @@ def test_keys_mark_no_clip_that_is_out_of_sight_or_filtered_out(browser: Browser
     assert outlined(browser) == pressed(browser) == []
 
     choose(browser, "verdict", "Partly usable")
-    browser.run("document.querySelector('select[name=verdict]').focus({ preventScroll: true })")
     browser.key("d", "ArrowDown", "k")
     partly_usable = listed(browser, "[data-verdict='Partly usable']")
     assert listed(browser) == partly_usable, "keys leave the filter alone"

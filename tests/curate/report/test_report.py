@@ -11,7 +11,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from tests.support import scene
+from tests.support import scene, shot
 from worldreel.curate import measure
 from worldreel.curate.check import Thresholds
 from worldreel.curate.config import CurateRecipe
@@ -77,6 +77,28 @@ def test_html_report_is_self_contained_and_lists_each_clip_once_with_its_reasons
     assert "The scale of depth drifts against the camera" in page
     assert page.count("<svg") > 10
     assert "<b>no</b>" not in page  # what others wrote is text
+    assert page.count('class="marks"') == 4, "a clip without labels has nothing to review"
+
+
+@pytest.mark.slow
+def test_report_tells_namesakes_apart_and_counts_the_reviews_that_it_does_not_list(tmp_path: Path) -> None:
+    sources = ("/day1/clip.mp4", "/day2/clip.mp4", "/day2/other.mp4")
+    clips = [replace(scene.tiny(frames=5), id=f"clip{number}", source=source) for number, source in enumerate(sources)]
+    out = str(shot.store(clips, tmp_path))
+
+    def page_with(num_clips: int) -> str:
+        recipe = curate_recipe(ALL, ["duplicates=null", "report.previews=0", f"report.clips={num_clips}"])
+        curation.curate(out, recipe, marks={clip.id: "keep" for clip in clips})
+        return (tmp_path / "report" / "index.html").read_text()
+
+    page = page_with(3)
+    for element in ("span", "option", "td"):
+        names = set(re.findall(rf"<{element} [^>]*>([^<]*\.mp4)<", page))
+        assert len(names) == 3, element
+        assert "other.mp4" in names
+    assert "day1" not in page
+    assert "The list leaves out" not in page
+    assert "The list leaves out 2 reviewed clips" in page_with(1)
 
 
 @pytest.mark.slow
