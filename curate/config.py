@@ -121,7 +121,7 @@ class Report(Config):
     """How many clips the report lists with pictures of their labels. At least half are a random sample. The others have
     the best scores, are near a threshold, are flagged or are not kept. 0 reads no labels."""
     previews: Annotated[int, Field(ge=0)] = 12
-    """How many of the listed clips get a 3-D view. 0 makes `curate` faster."""
+    """How many of the listed clips get a 3-D view. Clips with depth come first. 0 makes `curate` faster."""
     sample: Annotated[int, Field(ge=100)] = 20_000
     """How many randomly chosen clips the report's histograms and its list come from."""
 
