@@ -40,6 +40,8 @@ class Summary:
     """For each threshold or filter, the number of clips that it alone rejects."""
     flagged_by: Counter[str] = field(default_factory=Counter)
     """For each threshold, the number of clips that it flags, and that nothing rejects."""
+    excluded_by: Counter[str] = field(default_factory=Counter)
+    """For each threshold, the number of clips in which it excludes a region or an object's motion."""
     not_judged_by: Counter[str] = field(default_factory=Counter)
     """For each threshold that the user set, the number of annotated clips that lack its score."""
     outcome: Counter[str] = field(default_factory=Counter)
@@ -125,6 +127,8 @@ class Summary:
                 self.failed_only_by[finding.gate] += int((failures[rows] == 1).sum())
             elif finding.outcome == "flag":
                 self._flag_gates[re.sub(_VALUE, r"\1\2", finding.reasons[0])] = finding.gate
+            else:
+                self.excluded_by[finding.gate] += len(rows)
 
     def count_decided(self, table: pa.Table) -> None:
         """Adds a batch of the final selection to the statistics: outcomes, main reasons, and totals of kept clips."""
@@ -199,7 +203,7 @@ class Summary:
 
     def to_dict(self) -> dict[str, Any]:
         """Returns the statistics as a dictionary for JSON, without the scores of single clips."""
-        internal = ("sample", "kept_qualities", "low_quality", "_flag_gates")
+        internal = ("sample", "kept_qualities", "low_quality", "excluded_by", "_flag_gates")
         values = {name: value for name, value in vars(self).items() if name not in internal}
         return {name: dict(value) if isinstance(value, Counter) else value for name, value in values.items()}
 

@@ -1,7 +1,7 @@
 """Words the summary of a selection for the terminal: its result, its warnings and its notes."""
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from statistics import median
 
 from ...shared import scale
@@ -22,12 +22,12 @@ TOLERATED_CLIPS = 1000
 """A split that is off by more than a factor of 2 is reported if it is also off by this share or number of clips."""
 
 
-def show(summary: Summary, out: str) -> None:
+def show(summary: Summary, out: str, given_advice: Collection[str] = ()) -> None:
     """Prints the summary of the dataset folder `out`. `--verbose` adds the counts by threshold and unit."""
     messages.result(*result_lines(summary, out, verbose=messages.is_verbose()))
     for text in warnings(summary, out):
         messages.warning(text)
-    for text in notes(summary, verbose=messages.is_verbose()):
+    for text in notes(summary, given_advice, verbose=messages.is_verbose()):
         messages.note(text)
 
 
@@ -158,15 +158,13 @@ def _describe_skewed_splits(sizes: Counter[str], requested: dict[str, float]) ->
             )
 
 
-def notes(summary: Summary, *, verbose: bool = False) -> list[str]:
-    """Returns the advice for the threshold that affects the most clips, unless no verdict has changed.
+def notes(summary: Summary, given_advice: Collection[str] = (), *, verbose: bool = False) -> list[str]:
+    """Returns the advice for the threshold that affects the most clips, unless it is among `given_advice`.
 
     With `verbose`, it always returns the advice for every threshold.
     """
     gates = [key.partition(" ")[2] for key in sorted(summary.complaints)]  # failures, then flags, then exclusions
-    gates.sort(key=lambda gate: -summary.failed_by[gate] - summary.flagged_by[gate])
+    affected = summary.failed_by + summary.flagged_by + summary.excluded_by
+    gates.sort(key=lambda gate: -affected[gate])
     texts = list(dict.fromkeys(filter(None, map(advice, gates))))
-    if verbose:
-        return texts
-    is_repeated = summary.newly_kept == summary.newly_dropped == summary.newly_partial == 0
-    return [] if is_repeated else texts[:1]
+    return texts if verbose else [text for text in texts[:1] if text not in given_advice]

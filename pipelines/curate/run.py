@@ -11,7 +11,7 @@ from ...curate.report import terminal_summary
 from ...curate.report.summary import Summary
 from ...curate.verdicts import reviews
 from ...curate.verdicts.explain import explain as explain_clip
-from ...shared import files
+from ...shared import files, tables
 from ...shared.errors import InputError
 from ...shared.output import Output
 from ...shared.process import messages, terminal
@@ -50,7 +50,7 @@ def curate(
             summary = select.curate(
                 out, recipe, dry_run=dry_run, marks=marks, not_copies=not_copies, map_batches=map_batches
             )
-        terminal_summary.show(summary, out)
+        terminal_summary.show(summary, out, _read_given_advice(out))
         if dry_run:
             return summary
         with messages.ProgressBar() as bar:
@@ -61,6 +61,14 @@ def curate(
     if not (summary.kept or summary.with_kept_frames):
         raise InputError(f"{out}: no clip is kept. Open {page} to see why.")
     return summary
+
+
+def _read_given_advice(out: str) -> list[str]:
+    """Returns the advice that the previous report of a dataset folder has recorded, which is not printed again."""
+    try:
+        return tables.read_json(files.join(out, "report", "summary.json")).get("advice", [])
+    except InputError:
+        return []
 
 
 def suggest_next_step(out: str, summary: Summary) -> None:
@@ -101,7 +109,8 @@ def _write_report(target: Output, dataset_folder: str, summary: Summary, recipe:
             f"The report lacks pictures of {clips} that could not be read. The first error was: {damaged[0]}"
         )
 
-    numbers = json.dumps(page.anonymize_summary(summary).to_dict(), indent=1) + "\n"
+    statistics = page.anonymize_summary(summary).to_dict() | {"advice": terminal_summary.notes(summary)}
+    numbers = json.dumps(statistics, indent=1) + "\n"
     html = page.page(dataset_folder, summary, recipe, scores, cards)
     for name, text in (("summary.json", numbers), ("index.html", html)):
         target.put(f"report/{name}", "", {f"report/{name}": text.encode()})

@@ -77,7 +77,7 @@ class ExportReport:
                 self.distorted += count
             if method_note := world.get("note"):
                 self.method_notes[world["name"]] = method_note
-            warnings = sort_notes(sequence["name"], sequence["notes"], self.summary_lines)
+            warnings = sort_notes(sequence["name"], sequence["notes"], count, self.summary_lines)
             if len(self.notes) <= _MAX_SHOWN:
                 self.notes += warnings
 
@@ -163,12 +163,12 @@ class ExportReport:
             messages.warning("These clips failed:", *_format_reasons(self.failures))
 
 
-def sort_notes(name: str, notes: Iterable[str], summary_lines: Counter[str]) -> list[str]:
-    """Counts the notes of a sequence that need no action in `summary_lines`, and returns the others as warnings."""
+def sort_notes(name: str, notes: Iterable[str], num_clips: int, summary_lines: Counter[str]) -> list[str]:
+    """Counts the clips of a sequence's notes that need no action in `summary_lines`. Returns the others as warnings."""
     warnings = []
     for note in notes:
         if lines := [line for ending, line in SUMMARY_LINES.items() if note.endswith(ending)]:
-            summary_lines.update(lines)
+            summary_lines[lines[0]] += 1 if note.startswith("clip ") else num_clips  # it is about one clip, or all
         else:
             warnings.append(f"{name}: {note}")
     return warnings

@@ -73,7 +73,7 @@ def export(
     messages.result_path(to, f"Exported {sequence.name} with all its labels to {to}.")
     show_deleted({clip_id for export in earlier for clip_id in export.clip_ids} - provenance.clip_ids, "this export")
     summary_lines = Counter[str]()
-    warnings = sort_notes(sequence.name, sequence.notes, summary_lines)
+    warnings = sort_notes(sequence.name, sequence.notes, len(rows), summary_lines)
     show_summary_lines(summary_lines)
     show_cropping({sequence.cropping: len(rows)}, size_choice, allows_whole=False)
     show_units({sequence.shot.scale_source: len(rows)})

@@ -315,8 +315,9 @@ def _explain_missing(folder: str | Path, subfolder: str) -> Iterator[None]:
     except LocalEntryNotFoundError:
         fetch = messages.command("tools", "weights", "fetch", "--recipe", "train:tiny", "--set", f"model.base={folder}")
         raise InputError(
-            f"{folder}: is not on this machine, and the Hugging Face Hub cannot be reached. A dry run needs it too. "
-            f"Download it with {fetch} when you have access, or pass a copy with `--set model.base=FOLDER`."
+            f"{folder}: is neither a folder nor a downloaded model, and the Hugging Face Hub cannot be reached. "
+            f"If it is a model on the Hub, download it with {fetch} when you have access; a dry run needs it too. "
+            "Otherwise, give its folder with `--set model.base=FOLDER`."
         ) from None
     except OSError as error:
         reason = str(error).splitlines()[0]

@@ -307,6 +307,8 @@ def _report_start(state: RunState, data: Data, networks: Networks) -> None:
     )
 
     rows, findings = overview.describe(state.record.recipe, data, models)
+    if partial := data.stream.describe_partial():
+        state.log.event("partial_clips", message=partial)
     if state.world.spans_machines:
         description = layout.describe(networks.config, state.world)
         rows.append(("Layout", description))

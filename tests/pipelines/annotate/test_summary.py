@@ -93,7 +93,7 @@ def test_the_summary_reports_skipped_and_leftover_footage(capsys: pytest.Capture
 
     printed = capsys.readouterr().err
     assert "Skipped 1 clip" in printed
-    assert "36%" in printed
+    assert "\n36%" in printed  # without a remedy, it is no warning
 
 
 @pytest.mark.parametrize(
@@ -225,6 +225,14 @@ def test_the_advised_height_suits_a_video_model_if_it_can(shown_size, height, wi
     clip = ListedClip(clip_id="a", reason="", row={"source": "a.mp4"}, uri="", number=0, shown_size=shown_size)
     display.warn_of_crop(clip, Cut(height=height, width=width))
     assert re.findall(r"cut.height=(\d+)", caplog.text) == [advice]
+
+
+def test_no_height_is_advised_if_none_fits(caplog) -> None:
+    clip = ListedClip(clip_id="a", reason="", row={"source": "a.mp4"}, uri="", number=0, shown_size=(96, 8000.0))
+    with caplog.at_level("INFO", "worldreel"):
+        display.warn_of_crop(clip, Cut())
+    assert "crop 9" in caplog.text
+    assert "cut.height" not in caplog.text
 
 
 @pytest.mark.slow

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.command import worldreel
+from tests.support.command import terminal_output, worldreel
 from tests.support.curation import ALL, curate_recipe, row, write
 from worldreel.curate import select
 from worldreel.curate.config import CurateRecipe
@@ -204,13 +204,34 @@ def test_the_summary_counts_the_clips_that_annotate_left_out(tmp_path, capsys):
     assert "skipped or failed to label 1 other clip" in capsys.readouterr().out
 
 
-def test_curate_advises_on_the_commonest_reason_and_only_when_verdicts_change(tmp_path):
-    tripods = [row(f"tripod{n}", annotators=LABELS, score_is_without_parallax=1.0) for n in range(2)]
-    out = write(tmp_path, [*tripods, row("ceiling", annotators=LABELS, score_ground_cue=-0.9)])
+def test_curate_advises_once_on_the_commonest_reason(tmp_path):
+    scores = {"score_ground_cue": -0.9, "score_uncalibrated_travel": 1.0}
+    ceiling = row("ceiling", annotators=LABELS, score_ground_cue=-0.9)
+    out = write(tmp_path, [row("good", annotators=LABELS), row("both", annotators=LABELS, **scores), ceiling])
+
+    def advise(*options: str) -> list[str]:
+        printed = terminal_output("curate", out, "--set=report.previews=0", *options)
+        return re.findall("checks.ground=null`|horizontal_fov_deg", printed)
+
+    assert advise() == ["checks.ground=null`"]
+    write(tmp_path, [row("new", annotators=LABELS)], names="y")
+    assert not advise()
+    assert len(advise("--verbose", "--dry-run")) == 2
+
+
+def test_curate_advises_on_the_reason_that_remains_although_no_verdict_changes(tmp_path):
+    both = row("both", annotators=LABELS, score_ground_cue=-0.9, score_uncalibrated_travel=1.0)
+    flat = row("flat", annotators=LABELS, score_ground_cue=-0.9, score_travel_relief=0.0)
+    out = write(tmp_path, [row("good", annotators=LABELS), both, flat])
+
+    assert "ceiling" in terminal_output("curate", out, "--set=report.previews=0")
+    assert "horizontal_fov_deg" in terminal_output("curate", out, "--set=checks.ground=null")
+
+
+def test_an_exclusion_in_many_clips_is_advised_on_before_a_failure_of_one(tmp_path):
+    skipping = [row(f"skipping{n}", annotators=LABELS, score_unseen_share=0.9) for n in range(3)]
+    out = write(tmp_path, [*skipping, row("ceiling", annotators=LABELS, score_ground_cue=-0.9)])
 
     (note,) = terminal_summary.notes(select.curate(out, ALL))
-    repeated = select.curate(out, ALL)
 
-    assert "lack depth" in note
-    assert not terminal_summary.notes(repeated)
-    assert len(terminal_summary.notes(repeated, verbose=True)) == 2
+    assert "depth.every=1" in note

@@ -342,3 +342,8 @@ def test_repeated_export_writes_a_changed_licence_to_the_clips_metadata(run: Pat
     export(out, tmp_path / "to", "clip0")
 
     assert "CC-BY-NC-4.0" in (tmp_path / "to/exported/clip0.json").read_text()
+
+
+def test_the_summary_counts_every_clip_of_a_shot_without_a_video(clips: list[AnnotatedClip], tmp_path: Path) -> None:
+    out = shot.store([replace(clip, source="42d82e65/walk.mp4") for clip in clips], tmp_path / "out")
+    assert "The frames of 3 clips come from the shards" in export(out, tmp_path / "to", "--shot")

@@ -316,6 +316,7 @@ def test_the_model_card_counts_the_licences_of_partial_clips(tmp_path):
     root = _write_dataset(tmp_path / "out", _clip().with_(licence="CC-BY-4.0"), _partly_usable_row("depth"))
     loop.train(ranks.generator(1, batch=1, partial_clips=True), root, str(tmp_path / "run"))
     assert "CC-BY-4.0" in publishing_model.publish(str(tmp_path / "run"), str(tmp_path / "model"), dry_run=True)
+    assert "Training also uses 1 partly usable clip" in (tmp_path / "run" / "events.jsonl").read_text()
 
 
 @pytest.mark.slow
@@ -343,3 +344,12 @@ def test_mask_of_pixels_with_unknown_motion_survives_from_shard_to_batch(exclude
     # Reading only the motion mask brings this mask along.
     (read_for_mask,) = shards.read_clips(f"{root}/shards", ["motion.dynamic"])
     assert (read_for_mask.motion.unknown == unknown).all()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("num_partial", [1, 2])
+def test_training_warns_only_if_it_skips_more_clips_than_it_uses(num_partial, tmp_path, caplog):
+    root = _write_dataset(tmp_path / "out", _clip(), {}, *[_partly_usable_row("depth")] * num_partial)
+    loop.train(ranks.generator(1, batch=1), root, str(tmp_path / "run"))
+    (record,) = (record for record in caplog.records if "Training skips" in record.message)
+    assert (record.levelname == "WARNING") == (num_partial == 2)

@@ -42,7 +42,7 @@ def describe(recipe: TrainRecipe, data: Data, models: Models, *, has_shards: boo
     dataset_folder = data.folders[0] if has_shards else None
     input_coverage = coverage.measure(stream, dataset_folder, recipe.model, recipe.phases, models.new_conditions)
     rows = [("Data", f"{number(stream.num_clips, 'clip')}, sampled as {' or '.join(map(describe_size, data.sizes))}")]
-    if partial := stream.describe_partial():
+    if not _skips_most_clips(recipe, data) and (partial := stream.describe_partial()):
         rows.append(("", partial))
     if has_shards:
         rows += messages.titled_rows("Clips", stored_formats.describe(recipe, data))
@@ -75,6 +75,10 @@ def describe_missing_motion_words(recipe: TrainRecipe, data: Data) -> str:
     )
 
 
+def _skips_most_clips(recipe: TrainRecipe, data: Data) -> bool:
+    return not recipe.partial_clips and data.stream.num_partial > data.stream.num_clips
+
+
 def _inspect_clips(recipe: TrainRecipe, data: Data) -> Iterator[Finding]:
     """Yields warnings and notes about the training data, such as unused or upscaled clips and missing labels.
 
@@ -85,6 +89,8 @@ def _inspect_clips(recipe: TrainRecipe, data: Data) -> Iterator[Finding]:
         yield Finding("no_workers", f"Training will be slow, because no loader worker fits. {data.how_to_add_workers}")
     yield Finding("withheld_clips", data.withheld_note, is_warning=False)
     yield Finding("unused_clips", stream.describe_unused())
+    if _skips_most_clips(recipe, data):
+        yield Finding("few_kept_clips", stream.describe_partial())
     yield Finding("short_partial_clips", stream.short_partial)
     yield Finding("enlarged_clips", stream.enlarged.describe("sizes", is_annotated=not recipe.unlabeled))
 

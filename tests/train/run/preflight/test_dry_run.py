@@ -1,6 +1,7 @@
 """The dry run forecasts a training run without loading its weights."""
 
 import re
+from types import SimpleNamespace
 
 import pytest
 import torch
@@ -36,6 +37,13 @@ def test_dry_run_on_a_cpu_prints_its_sections_in_order_without_gpu_estimates(sma
     assert not re.search("GPU|H200|diffusion_rgb", printed)
     assert "diffusion_rgb" in worldreel("train", small, tmp_path / "run", "--dry-run", "--verbose", *options)
     assert torch.get_default_device().type == "cpu"
+
+
+@pytest.mark.slow
+def test_dry_run_reports_a_loss_that_gets_little_data(small, tmp_path, monkeypatch):
+    monkeypatch.setattr(dry_run.supervision, "describe", lambda *_: SimpleNamespace(warning="It uses 0%", table=[]))
+    sizes = "--set=sizes=[{frames: 9, height: 16, width: 32}]"
+    assert re.search("Losses +It uses 0%", terminal_output("train", small, tmp_path / "run", "--dry-run", sizes))
 
 
 @pytest.mark.slow
