@@ -70,11 +70,18 @@ const Marks = (() => {
   // Wrong labels go together. So do the stored marks, in which a written file can have added one to a `drop`.
   const goTogether = (clip, marks) => marks.every((mark) => mark.startsWith("wrong ")) || marks.every((mark) => storedOf(clip).includes(mark));
 
+  // The reviews that a clip's marks have replaced, the latest last. A `keep` among them lapses with the labels that it approved.
+  function recall(clip) {
+    const given = marksByClip.get(clip)?.find(({ earlier }) => earlier?.length);
+    const hasLapsed = added.includes(given) && given.labels !== stored.labels[clip];
+    return given?.earlier.map((marks) => marks.filter((mark) => !(hasLapsed && mark === "keep"))) ?? [];
+  }
+
   // Gives a mark, or takes it back if the clip is shown with it. A mark that does not go with the clip's others replaces
   // them. Until it is applied, it remembers the `earlier` reviews, so that a second press undoes the first.
   function toggle(clip, mark) {
     const shown = of(clip), others = shown.filter((other) => other !== mark);
-    const earlier = marksByClip.get(clip)?.find((given) => given.earlier?.length)?.earlier ?? [];
+    const earlier = recall(clip);
     if (shown.includes(mark) && others.length) setMarks(clip, others, earlier);
     else if (shown.includes(mark)) setMarks(clip, earlier.at(-1) ?? [], earlier.slice(0, -1));
     else if (!shown.length || goTogether(clip, [...shown, mark])) setMarks(clip, [...shown, mark], earlier);

@@ -76,7 +76,8 @@ def resolve(
     if file and not (reviews_file or is_set) and earlier.of_file(file) is not None and not files.exists(file):
         file = None  # a recipe still names it, but the dataset has its marks
     marks = reviews.apply_file(earlier, file) if file else earlier
-    reviews.warn_of_taken_back(recorded.marks + earlier.marks, marks.by_clip, is_dry_run=not writes)
+    before = _read_marks_to_forget(dataset_folder) if forgets else earlier.marks
+    reviews.warn_of_taken_back(recorded.marks + before, marks.by_clip, is_dry_run=not writes)
     if reviews_file and isinstance(reviews.read(reviews_file), reviews.Reviews):
         notes.append(_describe_changes(files.absolute(reviews_file), earlier.by_clip, marks.by_clip))
     if num_reused := sum(marks.by_clip.get(clip) == review for clip, review in earlier.by_clip.items()):
@@ -173,6 +174,14 @@ def _read_previous_reviews(dataset_folder: str, saved: CurateRecipe | None) -> r
     has_marks = files.exists(files.join(dataset_folder, reviews.STORED))
     stored = reviews.read_stored(dataset_folder) if has_marks else reviews.read_record(dataset_folder)
     return upgrade.convert_reviews(dataset_folder, stored).inherit()
+
+
+def _read_marks_to_forget(dataset_folder: str) -> tuple[reviews.Mark, ...]:
+    """Reads the dataset's file of marks, which may have some that its record lacks. A damaged file can be forgotten."""
+    try:
+        return reviews.read_stored(dataset_folder).marks
+    except InputError:
+        return ()
 
 
 def _differences(base: CurateRecipe, recipe: CurateRecipe) -> dict[str, tuple[Any, Any]]:

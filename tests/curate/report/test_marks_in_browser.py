@@ -308,6 +308,19 @@ def test_a_change_can_be_undone_after_it_was_saved(browser: Browser, tmp_path: P
     assert curate(out, save(browser, tmp_path / "second.json")) == before
 
 
+def test_a_second_press_renews_no_lapsed_keep(browser: Browser, tmp_path: Path) -> None:
+    out = make_dataset(tmp_path / "out")
+    by_hand(out, a="keep")
+    browser.open(write_page(out))
+    browser.key("x")
+    write(out, [row("a", work_key="redone"), row("b"), row("c")])
+    assert curate(out) == {}
+
+    browser.open(write_page(out))
+    browser.key("x")
+    assert pressed(browser) == {}
+
+
 def test_a_second_press_restores_a_drop_beside_a_wrong_label(browser: Browser, tmp_path: Path) -> None:
     out = make_dataset(tmp_path / "out")
     before = by_hand(out, a=("drop", "wrong mask"))

@@ -70,7 +70,7 @@ def test_each_mark_of_a_review_has_its_own_explanation(tmp_path: Path) -> None:
 @pytest.mark.parametrize("score", [{"score_is_without_parallax": 1.0}, {"score_depth_cover": 0.0}])
 def test_keep_gives_a_clip_without_depth_neither_a_unit_nor_a_high_quality(tmp_path: Path, score: dict) -> None:
     out = write(tmp_path, [row("whole", annotators=LABELS), row("blind", annotators=LABELS, **score)])
-    summary = select.curate(out, ALL, marks={"blind": "keep"})
+    summary = select.curate(out, ALL, marks={"whole": "keep", "blind": "keep"})
 
     assert summary.kept == 2
     assert summary.scale_sources == {"arbitrary": 1}

@@ -81,6 +81,18 @@ def test_html_report_is_self_contained_and_lists_each_clip_once_with_its_reasons
 
 
 @pytest.mark.slow
+def test_a_card_promises_no_3d_view_without_depth_and_lets_any_review_be_taken_back(tmp_path: Path) -> None:
+    out = str(shot.store([replace(scene.tiny(frames=5), depth=None, motion=None)], tmp_path))
+    failed = {"status": "failed", "reason": "no video", "source": "x", "dataset": "scene", "num_frames": 0, "fps": 8.0}
+    shards.write_shard(str(tmp_path / "shards"), "failed", [("broken", {}, failed)])
+    curation.curate(out, curate_recipe(ALL, ["duplicates=null"]), marks={"broken": "drop"})
+
+    page = (tmp_path / "report" / "index.html").read_text()
+    assert re.findall(r'<a class="open"[^>]*>([^<]*)', page) == ["Play the videos"]
+    assert 'data-clip="broken"' in page
+
+
+@pytest.mark.slow
 def test_report_tells_namesakes_apart_and_counts_the_reviews_that_it_does_not_list(tmp_path: Path) -> None:
     sources = ("/day1/clip.mp4", "/day2/clip.mp4", "/day2/other.mp4")
     clips = [replace(scene.tiny(frames=5), id=f"clip{number}", source=source) for number, source in enumerate(sources)]

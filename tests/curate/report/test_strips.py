@@ -11,7 +11,7 @@ import pytest
 from tests.support import living, scene
 from tests.support.curation import ALL, curate_recipe
 from worldreel.curate import select
-from worldreel.curate.report import gallery, listing, strips
+from worldreel.curate.report import gallery, listing, panels, strips
 from worldreel.shared import files, shards
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.labels import visualize
@@ -256,3 +256,12 @@ def test_a_strip_of_noise_stays_small(tmp_path: Path) -> None:
     noisy = replace(clip.depth, z=clip.depth.z * random.uniform(0.5, 2, clip.shape).astype(np.float32))
     (card,) = report(store(tmp_path, clip.with_(depth=noisy, rgb=random.integers(0, 256, clip.rgb.shape, np.uint8))))
     assert (tmp_path / "report" / card.strip.file).stat().st_size <= strips.MAX_BYTES
+
+
+def test_the_viewer_draws_the_motion_of_a_dropped_clip(tmp_path: Path) -> None:
+    clip = scene.tiny(frames=5)
+    folder = store(tmp_path, clip)
+    for mark, is_hidden in (("drop", False), ("wrong camera", True)):
+        select.curate(folder, RECIPE, marks={clip.id: mark})
+        (listed,) = listing.choose(folder, RECIPE, None)
+        assert panels.hides_object_motion(listed.row) == is_hidden

@@ -237,3 +237,19 @@ def test_curate_names_each_review_that_it_takes_back(out: str) -> None:
     Path(out, reviews.STORED).write_text('{"bad": "drop"}')
     assert "b: `drop`" in terminal_output("curate", out)
     assert "b: `drop`" not in terminal_output("curate", out)
+
+
+@pytest.mark.parametrize("how", ["fresh", "null", "file"])
+def test_a_mark_that_only_the_file_of_marks_has_is_named_too(
+    out: str, how: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    Path(out, reviews.STORED).write_text('{"a": "wrong mask"}')
+    review(a="none")
+    overrides, file = ["reviews=null"] * (how == "null"), "reviews.json" if how == "file" else None
+    decisions.resolve(out, None, overrides, file, fresh=how == "fresh")
+    assert "a: `wrong mask`" in caplog.text
+
+
+def test_a_damaged_file_of_marks_can_be_forgotten(out: str) -> None:
+    Path(out, reviews.STORED).write_text("{")
+    assert not decisions.resolve(out, None, [], None, fresh=True).marks.marks
