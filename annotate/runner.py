@@ -238,6 +238,8 @@ class _ClipLabeling:
         finally:
             release_gpu_memory()  # the networks and the other workers share it
 
+        self._clock.lap(f"{stage.name}_on_full_gpu")  # so the journal shows which clips went on with the CPU
+
         # The interrupted stage may have left the workspace half changed.
         self._workspace = Workspace(self._clip.rgb, self._runner.flow)
         for earlier, result in self.results.items():

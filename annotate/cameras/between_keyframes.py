@@ -12,7 +12,7 @@ from jaxtyping import Float64, Int64, Real
 from ...shared.clip import Cameras, Clip
 from ...shared.geometry import poses
 from ..flow.dis import Dis
-from ..flow.pairs import PairFlows
+from ..flow.workspace import Workspace
 from ..labels import Inputs, Labels
 from .flow_ba import FlowBA
 from .inputs.attached import find_attached
@@ -21,7 +21,7 @@ from .inputs.attached import find_attached
 def solve_between_keyframes(clip: Clip, cameras: Cameras, keys: Int64[np.ndarray, " K"]) -> Cameras:
     """Replaces the poses of all frames but `keys`, which are indices into the clip and include both of its ends."""
     clip = replace(clip, known_intrinsics=np.median(cameras.intrinsics, axis=0))
-    flow = PairFlows(clip.rgb, Dis().load())
+    flow = Workspace(clip.rgb, Dis().load())
     attached = find_attached(Inputs.from_labels(clip, Labels()), flow)
     solved = FlowBA().load()(Inputs.from_labels(clip, attached), flow).cameras
     assert solved is not None

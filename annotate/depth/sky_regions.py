@@ -1,6 +1,6 @@
 """Outlines the regions at the top of a frame that may be sky, and fills the gaps in them.
 
-All lengths are in pixels of the grid of `warping.reduced`.
+All lengths are in pixels of the grid of `FlowGrid.reduced`.
 """
 
 from collections.abc import Mapping

@@ -216,7 +216,7 @@ class PairFlows:
                 self._uncertainty.update(zip(uncertainties, filters.download(torch.cat([*uncertainties.values()]))))
 
     def _upload(self, image: np.ndarray) -> Tensor:
-        return filters.upload(image, self._frames.device)[None]
+        return filters.upload(np.asarray(image, np.float32), self._frames.device)[None]
 
     def _downsample(self, larger: "PairFlows", pair: Pair) -> tuple[Tensor, Tensor | None]:
         """Returns a pair's flow from `larger` at this size, with the uncertainty of a forward pair."""

@@ -24,6 +24,7 @@ from worldreel.annotate.runner import Runner
 from worldreel.pipelines.recipes import annotate_recipe
 from worldreel.shared.clip import AnnotatedClip, RawDepth
 from worldreel.shared.geometry import filters
+from worldreel.shared.process.clock import Clock
 
 PORTED_STAGES = {"flow", "instances", "attached", "dynamic", "alignment", "scene_flow"}
 
@@ -131,9 +132,11 @@ def test_a_stage_in_which_the_device_fills_up_is_repeated_on_the_cpu(stage: str,
         return upload(array, device)
 
     monkeypatch.setattr(filters, "upload", upload_until_full)
-    clip = runner(bare(scene().clip))
+    clock = Clock()
+    clip = runner(bare(scene().clip), clock)
 
     assert next(uploads) == 4
+    assert f"{stage}_on_full_gpu" in clock.cpu
     np.testing.assert_array_equal(clip.cameras.world_from_cam, on_cpu().cameras.world_from_cam)
     np.testing.assert_array_equal(clip.motion.key_scene_flow, on_cpu().motion.key_scene_flow)
     assert clip.scores == pytest.approx(on_cpu().scores, abs=0, rel=0, nan_ok=True)
@@ -170,3 +173,18 @@ def test_the_workspace_is_freed_with_its_clip_without_a_garbage_collection() -> 
         assert [reference() for reference in references] == [None] * 4
     finally:
         gc.enable()
+
+
+def test_a_full_gpu_does_not_make_the_flow_network_run_again(monkeypatch) -> None:
+    runner = make_runner("cpu:0")
+    model, upload, calls = runner.flow.model, filters.upload, []
+    runner.flow.model = lambda rgb, pairs: calls.append(pairs) or model(rgb, pairs)
+
+    def upload_until_full(array, device):
+        if device == "cpu:0" and runner.running.name == "instances":
+            raise torch.OutOfMemoryError
+        return upload(array, device)
+
+    monkeypatch.setattr(filters, "upload", upload_until_full)
+    runner(bare(scene().clip))
+    assert len(calls) == 1

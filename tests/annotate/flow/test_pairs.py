@@ -180,3 +180,10 @@ def test_flow_labels_are_views_of_the_models_answer_or_of_the_cache() -> None:
     assert np.shares_memory(longer.backward, pairs._fields[2, 0])
     assert np.shares_memory(flow.forward, answer.flow)
     assert np.shares_memory(flow.uncertainty, answer.uncertainty)
+
+
+def test_a_backward_step_has_the_uncertainty_of_where_it_ends() -> None:
+    model = Model(exact, lambda _: np.arange(96) / 100)
+    pairs = Workspace(sliding(), model).pairs
+    matches = pairs.at_points(np.array([(1, 0)]), torch.tensor([[40.5, 30.5]]))
+    assert matches.uncertainty.item() == pytest.approx(0.38)

@@ -13,7 +13,7 @@ from tests.support.networks.true_masks import TrueMasks
 from worldreel.annotate.flow.dis import Dis
 from worldreel.annotate.instances import detector, prompts, segmenter
 from worldreel.annotate.instances.detection import DetectInstances
-from worldreel.annotate.instances.tracking import Tracker, iou
+from worldreel.annotate.instances.tracking import Track, Tracker, iou
 from worldreel.annotate.networks import weights
 from worldreel.shared.clip import AnnotatedClip, Flow, Instances, Motion
 from worldreel.shared.errors import InputError
@@ -213,3 +213,17 @@ def test_default_detector_finds_people_cars_and_bicycles_in_the_demo_video(publi
         detection.name for detections in detect(np.stack(frames)) for detection in detections if detection.score > 0.9
     }
     assert {"person", "car", "bicycle"} <= names
+
+
+def test_a_frame_between_keyframes_follows_the_nearer_one() -> None:
+    clip = scene.tiny("static", frames=5)
+    still = replace(clip.flow, forward=0 * clip.flow.forward, backward=0 * clip.flow.backward)
+    clip = clip.with_(rgb=clip.rgb[[0] * 5])
+    tracker = Tracker(grid(clip, still), TrueMasks(clip), every=4)
+    track = Track()
+    track.logits.update({0: np.ones(tracker.size, np.float32), 4: -np.ones(tracker.size, np.float32)})
+
+    ids = tracker.ids([track], clip.shape[1:])
+
+    assert ids[1].all()
+    assert not ids[3].any()

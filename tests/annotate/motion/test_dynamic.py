@@ -14,6 +14,7 @@ from worldreel.annotate.datasets.synthetic import worlds
 from worldreel.annotate.datasets.synthetic.raycast import cast, centers
 from worldreel.annotate.flow import warping
 from worldreel.annotate.instances.tracking import iou
+from worldreel.shared import camera
 from worldreel.shared.clip import AnnotatedClip, Instances, RawDepth
 from worldreel.shared.geometry.flow import read
 from worldreel.shared.shards import codecs
@@ -297,3 +298,19 @@ def test_fast_objects_with_little_texture_stay_dynamic_although_their_flow_is_im
     motion = label(clip, until="dynamic").motion
 
     assert iou(warping.resized_mask(motion.dynamic, truth.shape[1:]), truth.motion.dynamic) > 0.7
+
+
+def test_the_motion_network_gets_the_intrinsics_of_its_reduced_frames() -> None:
+    truth = scene.clip("lateral", frames=3, height=160, width=240, focal=200.0)
+    seen = []
+
+    def weigh(rgb, cameras, flow):
+        seen.append((rgb.shape[1:3], cameras.intrinsics))
+        return np.full(rgb.shape[:3], -5, np.float32)
+
+    stage = replace(telling(truth.motion.dynamic, TrueMasks(truth)), weigh=weigh)
+    label(bare(truth, cameras=truth.cameras, flow=truth.flow), until="dynamic", dynamic=stage)
+
+    ((size, intrinsics),) = seen
+    assert size != truth.shape[1:]
+    np.testing.assert_allclose(intrinsics, camera.resized(truth.cameras.intrinsics, truth.shape[1:], size))

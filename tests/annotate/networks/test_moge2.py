@@ -8,7 +8,7 @@ import torch
 from torch import nn
 
 from tests.annotate.networks import official
-from tests.support import scene
+from tests.support import labeling, scene
 from tests.support.networks import filling
 from tests.support.networks.stand_in import StandIn, load_moge
 from worldreel.annotate.annotator import PairFlow
@@ -162,7 +162,7 @@ def test_depth_of_every_eighth_frame_is_propagated_by_flow_to_the_frames_between
     clip = load_moge(annotator.MoGe2(every=8), exact)(unlabeled, NoFlow())
     assert clip.raw_depth.valid.any((1, 2)).tolist() == [t in (0, 8) for t in range(9)]
 
-    ratio = rough_depth.inverse_depth(clip.raw_depth, truth.flow, truth.shape[1:]) * truth.depth.z
+    ratio = rough_depth.inverse_depth(clip.raw_depth, labeling.grid(truth), truth.shape[1:]) * truth.depth.z
     relative_error = np.abs(ratio / np.median(ratio[0]) - 1)
     assert np.median(relative_error[4]) < 0.005
     assert (relative_error[4] > 0.05).mean() < 0.05
