@@ -213,7 +213,7 @@ def choose_auto_recipe(
         The recipe, and a warning about needed networks that it lacks, or "" if it lacks none.
     """
     if saved := saved_recipe(dataset_folder):
-        return saved, ""
+        return upgrade.with_cut_options(saved), ""
 
     light = ANNOTATE["light"]
     unusable_by_reason = defaultdict[str, list[str]](list)

@@ -52,29 +52,42 @@ def load_recipe[R: Config](
     model: type[R], stored: R | PathLike[str] | dict[str, Any], overrides: Sequence[str] = (), *, advise: bool = False
 ) -> R:
     """Loads a recipe of `annotate` that any release may have written, and applies `--set`; see `config.load`."""
-    for override in overrides:
-        path, value = parse_override(override)
-        if path in {f"cut.{switch}" for switch in _SWITCHES}:
-            advice = _convert_switches({path.removeprefix("cut."): value}) or "see cut.rules and cut.rules_off"
-            raise InputError(f"--set {override}: this option was removed; {advice}")
-
     name = str(stored) if isinstance(stored, PathLike) else "recipe"
+    cut = None
     if not isinstance(stored, Config):
         stored = yaml_text.copy(stored) if isinstance(stored, dict) else yaml_text.read_mapping(name)
-        if isinstance(cut := stored.get("cut"), dict) and (advice := _convert_switches(cut)) and advise:
-            warn_of_old_options(name, advice)
+        cut = stored.get("cut")
+
+    _refuse_switches(overrides, cut if isinstance(cut, dict) else {})
+    if isinstance(cut, dict) and (advice := _convert_switches(cut)) and advise:
+        warn_of_old_options(name, advice)
     return load(model, stored, overrides, old_options=_OLD_OPTIONS, advise=advise, name=name)
+
+
+def _refuse_switches(overrides: Sequence[str], cut: Mapping[str, Any]) -> None:
+    """Raises InputError if `--set` names the switch of a single rule.
+
+    A later `cut.rules_off` replaces an earlier one, so the advice covers all switches, also those of the file's `cut`.
+    """
+    paths = {f"cut.{switch}": switch for switch in _SWITCHES}
+    removed = [override for override in overrides if parse_override(override)[0] in paths]
+    if not removed:
+        return
+    switches = {switch: cut[switch] for switch in _SWITCHES if cut.get(switch) is not None}
+    switches |= {paths[path]: value for path, value in map(parse_override, removed)}
+    advice = _convert_switches(switches) or "see cut.rules and cut.rules_off"
+    raise InputError(f"--set {removed[0]}: this option was removed; {advice}")
 
 
 def _convert_switches(cut: dict[str, Any]) -> str:
     """Replaces the switches of single rules in a user's `cut` section, in place, and returns what to write instead.
 
     Unlike in a dataset folder's recipe, a switch that is missing or null leaves its rule to the folder. An invalid
-    value, or a switch beside the options that replace it, stays in the section, which is then refused.
+    value, or a set switch beside the options that replace it, stays in the section, which is then refused.
     """
-    if cut.get("rules") is not None or cut.get("rules_off") is not None:
-        return ""
-    switches = {name: cut.pop(name) for name in _SWITCHES if name in cut and isinstance(cut[name], bool | None)}
+    is_replaced = cut.get("rules") is not None or cut.get("rules_off") is not None
+    convertible = type(None) if is_replaced else bool | None
+    switches = {name: cut.pop(name) for name in _SWITCHES if name in cut and isinstance(cut[name], convertible)}
     settings = {}
     if True in switches.values():
         settings["rules"] = 6
@@ -97,8 +110,13 @@ def load_dataset_recipe[R: Config](model: type[R], options: Mapping[str, Any]) -
         section: {name: value for name, value in options[section].items() if name != "after"}
         for section in options.keys() & {"cameras", "depth"}
     }
+    return load_recipe(model, with_cut_options(options) | methods)
+
+
+def with_cut_options(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns a dataset's saved options with its `cut_options` in place of the switches of single rules."""
     cut = {name: value for name, value in options.get("cut", {}).items() if name not in _SWITCHES}
-    return load_recipe(model, {**options, **methods, "cut": cut | cut_options(options)})
+    return {**options, "cut": cut | cut_options(options)}
 
 
 def cut_options(options: Mapping[str, Any]) -> dict[str, Any]:

@@ -7,6 +7,7 @@ from itertools import groupby, pairwise
 import numpy as np
 from jaxtyping import Int64
 
+from ...shared.config.yaml_text import to_inline_yaml
 from ...shared.video.timing import mean_fps
 from . import frame_ranges, rules
 from .frame_ranges import FrameRange, Seconds
@@ -375,7 +376,7 @@ def _blame_options(times: Seconds, cut: Cut) -> str:
     if (cut.rules or rules.LATEST) < rules.FIRST_VERSIONS["bridge_drops"]:
         bridging["rules"] = rules.LATEST
     if "bridge_drops" in (cut.rules_off or ()):
-        bridging["rules_off"] = []
+        bridging["rules_off"] = [rule for rule in cut.rules_off or () if rule != "bridge_drops"]
     relaxed = cut.changed(max_fps=None, **bridging)
     if not choose_clips(times, 0, len(times), relaxed).frames:
         return ""
@@ -385,7 +386,7 @@ def _blame_options(times: Seconds, cut: Cut) -> str:
     is_uneven = num_parts > len(frame_ranges.split_at_pauses(times, longest))
     remedies = ["cut.max_fps=null"] if cut.max_fps else []
     if is_uneven:
-        remedies += [f"cut.{name}={value}" for name, value in bridging.items()]
+        remedies += [f"cut.{name}={to_inline_yaml(value)}" for name, value in bridging.items()]
 
     if is_uneven and not cut.bridges_drops:
         setting = "the rule bridge_drops is off" if bridging else "cut.max_fps equals cut.fps"

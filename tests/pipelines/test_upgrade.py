@@ -36,6 +36,26 @@ def test_every_stored_combination_of_the_old_switches_keeps_its_rules() -> None:
         assert list_rules(cut) == {name for name, value in switches.items() if value is None}
 
 
+def test_a_stored_version_always_means_the_same_rules() -> None:
+    added = [list_rules(Cut(rules=version + 1)) - list_rules(Cut(rules=version)) for version in range(1, 6)]
+
+    fourth = {"confirm", "upright", "whole_shots", "soft_bars"}
+    assert added == [{"transitions"}, {"edits"}, fourth, {"bridge_drops"}, {"keep_fps"}]
+
+
+def test_leaving_out_a_rule_for_imported_labels_keeps_the_others_off() -> None:
+    cut = Cut(rules_off=("edits",)).without("keep_fps")
+
+    assert set(FIRST_VERSIONS) - list_rules(cut) == {"edits", "keep_fps"}
+
+
+def test_an_old_switch_does_not_silently_replace_the_new_option_beside_it(tmp_path: Path) -> None:
+    (tmp_path / "my.yaml").write_text("cut: {transitions: false, rules_off: [edits]}")
+
+    with pytest.raises(InputError, match=r"cut\.transitions"):
+        recipes.annotate_recipe(str(tmp_path / "my.yaml"), [])
+
+
 def test_a_new_dataset_records_the_version_of_its_cutting_rules(tmp_path: Path) -> None:
     assert resolve_recipe("embedded", [], "rooms:1", str(tmp_path)).cut.rules == LATEST
 
@@ -60,6 +80,28 @@ def test_an_old_switch_is_refused_with_the_options_that_replace_it(switch: str, 
     assert str(refusal.value).endswith(f"set {advice}")
     cut = recipes.annotate_recipe("embedded", advice.split(" and ")).cut
     assert set(FIRST_VERSIONS) - list_rules(cut) == ({"edits"} if "edits" in switch else set())
+
+
+def test_the_advice_on_an_old_switch_covers_the_others_of_the_command_and_the_file(tmp_path: Path) -> None:
+    (tmp_path / "my.yaml").write_text("cut: {confirm: false, upright: null}")
+
+    with pytest.raises(InputError, match=r"set cut\.rules_off=\[transitions, edits, confirm\]$"):
+        recipes.annotate_recipe(str(tmp_path / "my.yaml"), ["cut.transitions=false", "cut.edits=false"])
+
+
+def test_the_new_option_can_be_added_to_a_recipe_file_with_unset_switches(tmp_path: Path) -> None:
+    (tmp_path / "my.yaml").write_text("cut: {transitions: null, edits: null, rules_off: [edits]}")
+
+    assert recipes.annotate_recipe(str(tmp_path / "my.yaml"), []).cut.rules_off == ("edits",)
+
+
+@pytest.mark.parametrize("redo", [False, True])
+def test_old_dataset_with_a_switch_set_to_true_gains_no_later_rules(redo: bool, tmp_path: Path) -> None:
+    (tmp_path / "recipe.yaml").write_text("cut: {transitions: true, edits: null}")
+
+    recipe = resolve_recipe("auto", [], "rooms:1", str(tmp_path), redo=redo, fetch=False)
+
+    assert list_rules(recipe.cut) == {"transitions", "edits"}
 
 
 def test_old_switches_in_a_recipe_file_still_act(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:

@@ -111,12 +111,13 @@ def test_exif_rotation_changes_the_clip_id_so_that_old_labels_are_not_reused(tmp
     assert load_clip(tmp_path).id != stored.id
 
 
-def test_exif_orientation_is_ignored_if_the_rule_upright_is_off(tmp_path: Path) -> None:
+@pytest.mark.parametrize("options", [{"rules_off": ("upright",)}, {"rules": 3}])
+def test_exif_orientation_is_ignored_if_the_rule_upright_is_off(options: dict, tmp_path: Path) -> None:
     write_capture(tmp_path, [1])
     stored = load_clip(tmp_path)
     write_capture(tmp_path, [6])
 
-    clip = load_clip(tmp_path, rules_off=("upright",))
+    clip = load_clip(tmp_path, **options)
 
     assert clip.id == stored.id
     np.testing.assert_array_equal(clip.rgb, stored.rgb)

@@ -169,6 +169,7 @@ def test_shot_with_frequent_timestamp_gaps_is_skipped_as_too_short() -> None:
             "dropped frames .* because the rule bridge_drops is off",
             {"rules_off": []},
         ),
+        (32, 5, {"rules_off": ["edits", "bridge_drops"]}, "the rule bridge_drops is off", {"rules_off": ["edits"]}),
         (32, 5, {"rules": 4}, "dropped frames .* because the rule bridge_drops is off", {"rules": 6}),
     ],
 )
@@ -180,7 +181,7 @@ def test_shot_that_an_option_makes_too_short_names_the_cause_and_a_remedy_that_w
 
     (refused,) = choose_clips(seconds, 0, len(seconds), Cut(**options)).parts
 
-    setting = re.escape(f"cut.{option}={json.dumps(value)}")
+    setting = re.escape(f"cut.{option}={json.dumps(value)}".replace('"', ""))
     advice = rf"so set {setting} to get a clip \(with --redo if the folder has other clips\)"
     assert re.fullmatch(f"too short: .*{cause}.*, {advice}", refused.reason)
     assert choose_clips(seconds, 0, len(seconds), Cut(**options | remedy)).frames
