@@ -8,7 +8,7 @@ from ...shared import files
 from ...shared.process import messages
 from ...shared.shards import undecided
 from .. import recipes, sources
-from . import forecast, given_labels, gpu_memory
+from . import forecast, given_labels, gpu_memory, preflight
 from .overview import size
 
 
@@ -27,6 +27,7 @@ def show(
     `recipe` comes from `options.resolve_recipe`. The stages are printed at once, even if the source is unreadable.
     The forecast takes some seconds. Raises InputError if the source exists, but `annotate` would refuse it.
     """
+    preflight.check_geometry_device(recipe)
     source = sources.canonical(source)
     source_labels = given_labels.predict(source, recipe, video_folder)
     skipped_stages = recipe.plan.replaced_by(source_labels)

@@ -36,14 +36,9 @@ def check_annotators(recipe: AnnotateRecipe, skipped_stages: Collection[str]) ->
 def check_device(recipe: AnnotateRecipe, skipped_stages: Collection[str] = (), *, on_cluster: bool = False) -> None:
     """Checks before labeling that the recipe suits the hardware, and warns if it leaves the GPUs idle.
 
-    Raises InputError if the recipe needs a local GPU that is present, but that torch cannot use, or if it asks
-    for geometry on a GPU without having one.
+    Raises InputError if the recipe needs a local GPU that is present, but that torch cannot use.
     """
-    if recipe.fleet.geometry == "gpu" and not any(stage.gpus for stage in recipe.plan.stages):
-        raise InputError(
-            "fleet.geometry=gpu: the geometry uses the GPU of the networks, but this recipe runs none on a GPU. "
-            "Leave the option out, or label a new dataset folder with `--recipe open` on a machine with a GPU."
-        )
+    check_geometry_device(recipe)
     if any(stage.gpus for stage in recipe.plan.without(skipped_stages).stages):
         if not on_cluster and (device.cards() or device.default().type == "cuda"):
             device.announce(is_large=True)
@@ -51,6 +46,15 @@ def check_device(recipe: AnnotateRecipe, skipped_stages: Collection[str] = (), *
         _warn_of_idle_gpu(recipe, "any GPU")
     elif cards := device.cards():
         _warn_of_idle_gpu(recipe, f"this machine's {cards[0].name}")
+
+
+def check_geometry_device(recipe: AnnotateRecipe) -> None:
+    """Raises InputError if the geometry is to run on a GPU, but the workers get none."""
+    if recipe.fleet.geometry == "gpu" and not any(stage.gpus for stage in recipe.plan.stages):
+        raise InputError(
+            "fleet.geometry=gpu: the geometry uses the GPU of the networks, but this recipe runs none on a GPU. "
+            "Leave the option out, or label a new dataset folder with `--recipe open` on a machine with a GPU."
+        )
 
 
 def _warn_of_idle_gpu(recipe: AnnotateRecipe, gpu: str) -> None:

@@ -35,8 +35,9 @@ class Fleet(Config):
     loads its own networks."""
     geometry: Literal["cpu", "gpu"] = "cpu"
     """Where the workers refine flow, align depth, propagate masks and compute scene flow. `gpu` uses the GPU of their
-    networks, and needs a recipe that has one. Its labels differ slightly from a CPU's. A worker that finds the GPU full
-    finishes its clip on the CPU. `make gpu BLOCK="overlap geometry"` compares the speed of both."""
+    networks, and needs a recipe that has one. Its labels differ slightly from a CPU's, but you can switch without
+    `--redo`. A worker that finds the GPU full finishes its clip on the CPU. See
+    [how to compare both](../first-gpu-hour.md#before-a-large-job)."""
     cpu_workers: Annotated[int, Field(ge=1)] | None = None
     """The number of extra processes that only cut videos and write shards. They are started only if the recipe uses
     GPUs. With null, each free core gets one such process, up to four per GPU."""

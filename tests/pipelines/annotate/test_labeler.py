@@ -7,6 +7,7 @@ from unittest.mock import Mock
 import numpy as np
 import pytest
 
+from tests.support.command import refusal
 from worldreel.annotate.flow.dis import Dis
 from worldreel.annotate.flow.sea_raft import SeaRaft
 from worldreel.pipelines.annotate import labeler, pools, preflight
@@ -118,7 +119,9 @@ def test_geometry_gets_the_gpu_only_on_request_and_in_a_worker_that_has_one(opti
     assert recipe.plan.keys() == annotate_recipe("embedded", ["cameras.gpus=1"]).plan.keys()
 
 
-def test_geometry_on_a_gpu_is_refused_for_a_recipe_without_one() -> None:
-    with pytest.raises(InputError, match=r"fleet\.geometry=gpu: .* runs none on a GPU"):
-        preflight.check_device(annotate_recipe("embedded", ["fleet.geometry=gpu"]))
+@pytest.mark.parametrize("flags", [[], ["--dry-run"]])
+def test_geometry_on_a_gpu_is_refused_for_a_recipe_without_one(flags, tmp_path) -> None:
+    options = ["--recipe=embedded", "--set=fleet.geometry=gpu", *flags]
+    assert "runs none on a GPU" in refusal("annotate", "rooms:1", tmp_path / "out", *options)
+
     preflight.check_device(annotate_recipe("open", ["fleet.geometry=gpu"]), on_cluster=True)
