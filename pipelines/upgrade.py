@@ -67,7 +67,8 @@ def load_recipe[R: Config](
 def _refuse_switches(overrides: Sequence[str], cut: Mapping[str, Any]) -> None:
     """Raises InputError if `--set` names the switch of a single rule.
 
-    A later `cut.rules_off` replaces an earlier one, so the advice covers all switches, also those of the file's `cut`.
+    A later `cut.rules_off` replaces an earlier one, so the advice covers all switches, also those of the file's `cut`,
+    and the rules that the file, the folder or the command has switched off already.
     """
     paths = {f"cut.{switch}": switch for switch in _SWITCHES}
     removed = [override for override in overrides if parse_override(override)[0] in paths]
@@ -75,11 +76,12 @@ def _refuse_switches(overrides: Sequence[str], cut: Mapping[str, Any]) -> None:
         return
     switches = {switch: cut[switch] for switch in _SWITCHES if cut.get(switch) is not None}
     switches |= {paths[path]: value for path, value in map(parse_override, removed)}
-    advice = _convert_switches(switches) or "see cut.rules and cut.rules_off"
+    off = dict(map(parse_override, overrides)).get("cut.rules_off", cut.get("rules_off"))
+    advice = _convert_switches(switches, off if isinstance(off, list) else ()) or "see cut.rules and cut.rules_off"
     raise InputError(f"--set {removed[0]}: this option was removed; {advice}")
 
 
-def _convert_switches(cut: dict[str, Any]) -> str:
+def _convert_switches(cut: dict[str, Any], already_off: Sequence[str] = ()) -> str:
     """Replaces the switches of single rules in a user's `cut` section, in place, and returns what to write instead.
 
     Unlike in a dataset folder's recipe, a switch that is missing or null leaves its rule to the folder. An invalid
@@ -92,11 +94,13 @@ def _convert_switches(cut: dict[str, Any]) -> str:
     if True in switches.values():
         settings["rules"] = 6
     if set(switches.values()) - {None}:
-        settings["rules_off"] = [name for name, value in switches.items() if value is False]
+        still_off = [name for name in already_off if name not in switches]
+        settings["rules_off"] = still_off + [name for name, value in switches.items() if value is False]
     cut |= settings
 
     old = ", ".join(f"cut.{name}" for name in switches)
-    new = " and ".join(f"cut.{name}={yaml_text.to_inline_yaml(value)}" for name, value in settings.items())
+    assignments = (f"cut.{name}={yaml_text.to_inline_yaml(value)}" for name, value in settings.items())
+    new = " and ".join(text.replace(" ", "") for text in assignments)  # a shell would split a list at its spaces
     return f"instead of {old}, set {new}" if new else old and f"leave out {old}"
 
 

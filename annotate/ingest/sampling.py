@@ -386,7 +386,7 @@ def _blame_options(times: Seconds, cut: Cut) -> str:
     is_uneven = num_parts > len(frame_ranges.split_at_pauses(times, longest))
     remedies = ["cut.max_fps=null"] if cut.max_fps else []
     if is_uneven:
-        remedies += [f"cut.{name}={to_inline_yaml(value)}" for name, value in bridging.items()]
+        remedies += [f"cut.{name}={to_inline_yaml(value).replace(' ', '')}" for name, value in bridging.items()]
 
     if is_uneven and not cut.bridges_drops:
         setting = "the rule bridge_drops is off" if bridging else "cut.max_fps equals cut.fps"

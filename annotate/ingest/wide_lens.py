@@ -77,7 +77,8 @@ def build_undistortion_map(clip: Clip, fisheye: Fisheye, *, confirm: bool) -> So
         report_unread(
             f"{clip.source}: may have a fisheye lens, but the evidence is too weak to undistort a clip. If it has one, "
             "give its `camera_model` and intrinsics in a list of videos. To undistort it with the estimated lens, "
-            "add `--set 'cut.rules_off=[confirm]'`, which also lets the other input rules act on weak evidence"
+            "add `--set 'cut.rules_off=[confirm]'` (with --redo if the folder has clips), which also lets the other "
+            "input rules act on weak evidence. That list replaces the folder's own, so repeat any rule that is off"
         )
         return None
 

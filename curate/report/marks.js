@@ -70,11 +70,13 @@ const Marks = (() => {
   // Wrong labels go together. So do the stored marks, in which a written file can have added one to a `drop`.
   const goTogether = (clip, marks) => marks.every((mark) => mark.startsWith("wrong ")) || marks.every((mark) => storedOf(clip).includes(mark));
 
+  const hasOldLabels = (given) => added.includes(given) && given.labels !== stored.labels[given.clip];
+  const hasLapsed = (given) => given.mark === "keep" && hasOldLabels(given);
+
   // The reviews that a clip's marks have replaced, the latest last. A `keep` among them lapses with the labels that it approved.
   function recall(clip) {
     const given = marksByClip.get(clip)?.find(({ earlier }) => earlier?.length);
-    const hasLapsed = added.includes(given) && given.labels !== stored.labels[clip];
-    return given?.earlier.map((marks) => marks.filter((mark) => !(hasLapsed && mark === "keep"))) ?? [];
+    return given?.earlier.map((marks) => marks.filter((mark) => !(hasOldLabels(given) && mark === "keep"))) ?? [];
   }
 
   // Gives a mark, or takes it back if the clip is shown with it. A mark that does not go with the clip's others replaces
@@ -85,7 +87,7 @@ const Marks = (() => {
     if (shown.includes(mark) && others.length) setMarks(clip, others, earlier);
     else if (shown.includes(mark)) setMarks(clip, earlier.at(-1) ?? [], earlier.slice(0, -1));
     else if (!shown.length || goTogether(clip, [...shown, mark])) setMarks(clip, [...shown, mark], earlier);
-    else setMarks(clip, [mark], [...earlier, shown]);
+    else setMarks(clip, [mark], [...earlier, names(marksByClip.get(clip).filter((given) => !hasLapsed(given)))]);
   }
 
   // A change that is in no file yet is simply deleted. One that was saved may be applied, so another change must undo it.

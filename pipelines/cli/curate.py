@@ -58,6 +58,7 @@ def curate(
         out,
         settings.recipe,
         marks=settings.marks,
+        earlier_marks=settings.earlier_marks,
         not_copies=not_a_copy,
         dry_run=dry_run,
         explain=explain,

@@ -25,6 +25,8 @@ class Decisions:
 
     recipe: CurateRecipe
     marks: reviews.Reviews
+    earlier_marks: tuple[reviews.Mark, ...]
+    """The marks that the dataset has before this run."""
     notes: list[str]
     """Messages for the user, such as which options and reviews of the previous run still apply."""
 
@@ -77,14 +79,16 @@ def resolve(
         file = None  # a recipe still names it, but the dataset has its marks
     marks = reviews.apply_file(earlier, file) if file else earlier
     before = _read_marks_to_forget(dataset_folder) if forgets else earlier.marks
-    reviews.warn_of_taken_back(recorded.marks + before, marks.by_clip, is_dry_run=not writes)
     if reviews_file and isinstance(reviews.read(reviews_file), reviews.Reviews):
         notes.append(_describe_changes(files.absolute(reviews_file), earlier.by_clip, marks.by_clip))
     if num_reused := sum(marks.by_clip.get(clip) == review for clip, review in earlier.by_clip.items()):
         clips = number(num_reused, "clip")
         notes.append(f"Using your earlier reviews of {clips}. To forget them, add `--set reviews=null`.")
     return Decisions(
-        recipe=recipe if file == recipe.reviews else recipe.changed(reviews=file), marks=marks, notes=notes
+        recipe=recipe if file == recipe.reviews else recipe.changed(reviews=file),
+        marks=marks,
+        earlier_marks=recorded.marks + before,
+        notes=notes,
     )
 
 

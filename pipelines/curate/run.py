@@ -25,6 +25,7 @@ def curate(
     recipe: CurateRecipe,
     *,
     marks: reviews.Reviews | reviews.Written | None = None,
+    earlier_marks: Sequence[reviews.Mark] = (),
     not_copies: Collection[str] = (),
     dry_run: bool = False,
     explain: str | None = None,
@@ -35,9 +36,10 @@ def curate(
     """Runs `worldreel curate`: selects the clips to train on, writes the report, and prints and returns the summary.
 
     `marks` are manual reviews by clip ID, `not_copies` are the values of `--not-a-copy`, and `notes` are printed first.
-    A `dry_run` writes nothing. With `explain`, it only prints why the clip with this ID is kept or not, and returns
-    None. If no frame is kept, it raises InputError after writing the report. If many frames must be compared, that is
-    done by `workers` processes, on the Ray cluster at `address` if there is one.
+    It names the `earlier_marks` that `marks` take back. A `dry_run` writes nothing. With `explain`, it only prints why
+    the clip with this ID is kept or not, and returns None. If no frame is kept, it raises InputError after writing the
+    report. If many frames must be compared, that is done by `workers` processes, on the Ray cluster at `address` if
+    there is one.
     """
     with messages.warnings_last():
         for note in notes:
@@ -50,6 +52,8 @@ def curate(
             summary = select.curate(
                 out, recipe, dry_run=dry_run, marks=marks, not_copies=not_copies, map_batches=map_batches
             )
+        if isinstance(marks, reviews.Reviews):  # only now, because a refused run takes nothing back
+            reviews.warn_of_taken_back(earlier_marks, marks.by_clip, is_dry_run=dry_run)
         terminal_summary.show(summary, out, _read_given_advice(out))
         if dry_run:
             return summary
@@ -66,9 +70,11 @@ def curate(
 def _read_given_advice(out: str) -> list[str]:
     """Returns the advice that the previous report of a dataset folder has recorded, which is not printed again."""
     try:
-        return tables.read_json(files.join(out, "report", "summary.json")).get("advice", [])
+        statistics = tables.read_json(files.join(out, "report", "summary.json"))
     except InputError:
         return []
+    advice = statistics.get("advice") if isinstance(statistics, dict) else None
+    return advice if isinstance(advice, list) else []
 
 
 def suggest_next_step(out: str, summary: Summary) -> None:

@@ -85,8 +85,27 @@ def test_an_old_switch_is_refused_with_the_options_that_replace_it(switch: str, 
 def test_the_advice_on_an_old_switch_covers_the_others_of_the_command_and_the_file(tmp_path: Path) -> None:
     (tmp_path / "my.yaml").write_text("cut: {confirm: false, upright: null}")
 
-    with pytest.raises(InputError, match=r"set cut\.rules_off=\[transitions, edits, confirm\]$"):
+    with pytest.raises(InputError, match=r"set cut\.rules_off=\[transitions,edits,confirm\]$"):
         recipes.annotate_recipe(str(tmp_path / "my.yaml"), ["cut.transitions=false", "cut.edits=false"])
+
+
+@pytest.mark.parametrize(
+    ("saved", "overrides", "advice"),
+    [
+        ("{transitions: false, edits: null}", ["cut.edits=false"], "[transitions,edits]"),
+        ("{rules: 6, rules_off: [edits, confirm]}", ["cut.edits=true"], "[confirm]"),
+        ("{rules: 6, rules_off: [edits]}", ["cut.rules_off=[confirm]", "cut.upright=false"], "[confirm,upright]"),
+    ],
+)
+def test_the_advice_on_an_old_switch_leaves_the_other_rules_off(
+    saved: str, overrides: list[str], advice: str, tmp_path: Path
+) -> None:
+    (tmp_path / "recipe.yaml").write_text(f"cut: {saved}")
+
+    with pytest.raises(InputError, match="was removed") as refusal:
+        resolve_recipe("auto", overrides, "rooms:1", str(tmp_path), redo=True, fetch=False)
+
+    assert str(refusal.value).endswith(f"cut.rules_off={advice}")
 
 
 def test_the_new_option_can_be_added_to_a_recipe_file_with_unset_switches(tmp_path: Path) -> None:

@@ -65,9 +65,8 @@ def test_fisheye_clip_is_undistorted_and_can_be_reproduced_from_its_stored_mappi
 def test_uncertain_fisheye_estimate_warns_instead_of_undistorting_unless_confirm_is_off(tmp_path: Path) -> None:
     (span,) = screen_and_cut(render_fisheye_video(tmp_path, 130, crf=32), CUT, Screen())
 
-    with pytest.warns(
-        UnreadInput, match=r"a\.mp4: may have a fisheye lens.*estimated lens, add `--set 'cut\.rules_off=\[confirm\]'`"
-    ):
+    advice = r"add `--set 'cut\.rules_off=\[confirm\]'`.*--redo.*replaces the folder's own"
+    with pytest.warns(UnreadInput, match=rf"a\.mp4: may have a fisheye lens.*{advice}"):
         clip = load_clip(span, CUT)
 
     assert clip.source_map.distortion_model is None

@@ -321,6 +321,20 @@ def test_a_second_press_renews_no_lapsed_keep(browser: Browser, tmp_path: Path) 
     assert pressed(browser) == {}
 
 
+def test_a_second_press_renews_no_keep_that_lapsed_before_it_was_applied(browser: Browser, tmp_path: Path) -> None:
+    out = make_dataset(tmp_path / "out")
+    browser.open(write_page(out))
+    click(browser, "a", "keep")
+    write(out, [row("a", work_key="redone"), row("b"), row("c")])
+    curate(out)
+
+    browser.open(write_page(out))
+    browser.key("x")
+    browser.key("x")
+    click(browser, "b", "drop")
+    assert curate(out, save(browser, tmp_path / "reviews.json")) == {"b": {"drop"}}
+
+
 def test_a_second_press_restores_a_drop_beside_a_wrong_label(browser: Browser, tmp_path: Path) -> None:
     out = make_dataset(tmp_path / "out")
     before = by_hand(out, a=("drop", "wrong mask"))

@@ -240,14 +240,27 @@ def test_curate_names_each_review_that_it_takes_back(out: str) -> None:
 
 
 @pytest.mark.parametrize("how", ["fresh", "null", "file"])
-def test_a_mark_that_only_the_file_of_marks_has_is_named_too(
-    out: str, how: str, caplog: pytest.LogCaptureFixture
-) -> None:
-    Path(out, reviews.STORED).write_text('{"a": "wrong mask"}')
-    review(a="none")
-    overrides, file = ["reviews=null"] * (how == "null"), "reviews.json" if how == "file" else None
-    decisions.resolve(out, None, overrides, file, fresh=how == "fresh")
-    assert "a: `wrong mask`" in caplog.text
+def test_a_mark_that_only_the_file_of_marks_has_is_named_too(out: str, how: str) -> None:
+    curate_and_list_kept(out, review(b="drop"))
+    Path(out, reviews.STORED).write_text('{"a": "wrong mask", "b": "drop"}')
+    option = {"fresh": "--fresh", "null": "--set=reviews=null", "file": review(a="none")}[how]
+    assert "a: `wrong mask`" in terminal_output("curate", out, "--set=report.clips=0", option)
+
+
+def test_a_refused_run_claims_to_take_back_no_mark(out: str, caplog: pytest.LogCaptureFixture) -> None:
+    curate_and_list_kept(out, review(a="drop"))
+
+    assert "typo" in refusal("curate", out, review(a="none", typo="drop"))
+    assert "back marks" not in caplog.text
+
+
+@pytest.mark.parametrize("text", ["[]", '{"advice": null}', '{"adv'])
+def test_a_damaged_summary_records_no_advice(out: str, text: str) -> None:
+    write(Path(out), [row("ceiling", score_ground_cue=-0.9)], names="y")
+    curate_and_list_kept(out)
+    Path(out, "report", "summary.json").write_text(text)
+
+    assert "checks.ground=null" in terminal_output("curate", out, "--dry-run")
 
 
 def test_a_damaged_file_of_marks_can_be_forgotten(out: str) -> None:
