@@ -11,3 +11,5 @@ One version of the cutting rules replaces their eight switches, and the folder k
   - annotate.recipe.cut.keep_fps was null, is "absent"
   - annotate.recipe.cut.rules was "absent", is 6
   - annotate.recipe.cut.rules_off was "absent", is []
+The geometry has a device now, which is the CPU as before:
+  - annotate.recipe.fleet.geometry was "absent", is "cpu"

@@ -119,7 +119,8 @@ def test_annotate_writes_a_complete_dataset_and_starts_no_worker_when_repeated(v
     assert {Path(clip.source).stem for clip in clips} == set(_NAMES)
     assert all(clip.motion is not None and clip.scores["brightness"] > 0 for clip in clips)
     assert [row["clip_id"] for row in _rows(out)] == [clip.id for clip in clips]
-    assert yaml.safe_load((out / "recipe.yaml").read_text()) == quick.recipe().model_dump(mode="json")
+    recorded = quick.recipe().changed(cut=quick.recipe().cut.changed(rules=6))
+    assert yaml.safe_load((out / "recipe.yaml").read_text()) == recorded.model_dump(mode="json")
     assert Counter(event["event"] for event in _journal(out))["committed"] == 2
 
     def no_pool() -> Any:
