@@ -7,11 +7,11 @@ agree best.
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from importlib import import_module
 from typing import Any
 
 import numpy as np
 from jaxtyping import Bool, Float64
-from scipy import stats
 
 from ....curate.check import OUTCOMES, Side, is_beyond, rejecting_thresholds
 from ....curate.config import CurateRecipe
@@ -23,6 +23,8 @@ from ....shared.shards.index import distinct_texts
 from ....shared.shards.selection import LABELS
 from .. import tables
 from ..labels.criteria import Criterion, Rule
+
+stats: Any = import_module("scipy.stats")  # pyright would spend many minutes on inferring its types
 
 MAX_FOLDS = 25
 """The most folds of the cross-validation. Up to this many sources, each is held out alone."""
@@ -142,7 +144,7 @@ def _auc(right_scores: np.ndarray, wrong_scores: np.ndarray) -> float | None:
     pairs = len(right_scores) * len(wrong_scores)
     if not pairs:
         return None
-    test: Any = stats.mannwhitneyu(right_scores, wrong_scores, method="asymptotic")
+    test = stats.mannwhitneyu(right_scores, wrong_scores, method="asymptotic")
     return float(test.statistic) / pairs
 
 
@@ -233,7 +235,7 @@ def _correlate(
     both = np.isfinite(scores) & np.isfinite(errors)
     if both.sum() < MIN_CLIPS_TO_CORRELATE or not np.ptp(scores[both]) or not np.ptp(errors[both]):
         return None
-    correlation: Any = stats.spearmanr(scores[both], errors[both])
+    correlation = stats.spearmanr(scores[both], errors[both])
     return correlation.statistic if side == error.side else -correlation.statistic
 
 
