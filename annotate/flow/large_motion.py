@@ -45,7 +45,8 @@ def recover(first: Gray, second: Gray, flow: Field, search: Callable[[Gray, Gray
 
     # What has left the frame matches nothing, so its first flow must also be good to stay.
     error, retried_error = (
-        photometric.error(*map(as_batch, (first, second, field)))[0].numpy() for field in (flow, retried)
+        photometric.error(as_batch(first), as_batch(second), filters.flow_ends(as_batch(field)))[0].numpy()
+        for field in (flow, retried)
     )
     has_left = ((target < 0) | (target > (width - 1, height - 1))).any(-1)
     stays = np.where(has_left, photometric.agreement(first, second, flow) > _MIN_AGREEMENT, error <= retried_error)

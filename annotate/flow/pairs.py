@@ -241,11 +241,13 @@ class PairFlows:
         has_uncertainty = first_step in self._uncertainty and any(step in self._uncertainty for step in steps)
         uncertainty = self._upload(self._uncertainty[first_step]) if has_uncertainty else None
         total = self._upload(self._fields[first_step])
+        only = np.zeros(1, np.int64)
         for step in steps:
+            ends = filters.flow_ends(total)
             if uncertainty is not None and step in self._uncertainty:
-                of_step = filters.sample_along(self._upload(self._uncertainty[step])[..., None], total)
+                of_step = filters.sample(self._upload(self._uncertainty[step])[..., None], only, ends)
                 uncertainty = uncertainty.maximum(of_step[..., 0])
-            total = filters.sample_along(self._upload(self._fields[step]), total).add_(total)
+            total = filters.sample(self._upload(self._fields[step]), only, ends).add_(total)
         return total, uncertainty
 
     def _chain(self, first: int, last: int) -> list[Pair]:

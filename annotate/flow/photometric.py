@@ -22,9 +22,9 @@ Indices = int | Int[np.ndarray, "..."]
 """The numbers of some frames, which broadcast against a batch."""
 
 
-def error(first: Maps, second: Maps, flow: Float32[Tensor, "B H W 2"]) -> Maps:
-    """Returns the photometric error around each pixel in gray levels, ignoring changes of brightness."""
-    return contrast(filters.sample_along(second[..., None], flow)[..., 0].sub_(first))
+def error(first: Maps, second: Maps, ends: Float32[Tensor, "B 2 H W"]) -> Maps:
+    """Returns the photometric error of flow with these ends, in gray levels, ignoring changes of brightness."""
+    return contrast(filters.sample(second[..., None], np.arange(len(second)), ends)[..., 0].sub_(first))
 
 
 def contrast(images: Maps) -> Maps:
@@ -35,7 +35,7 @@ def contrast(images: Maps) -> Maps:
 def agreement(first: Gray, second: Gray, flow: Field) -> Map:
     """Scores each flow vector: near 1 if its two patches match, and near 0 if their error is twice their contrast."""
     start, end, field = map(as_batch, (first, second, flow))
-    (relative,) = (error(start, end, field) / (contrast(start) + 4 * NOISE)).numpy()
+    (relative,) = (error(start, end, filters.flow_ends(field)) / (contrast(start) + 4 * NOISE)).numpy()
     return np.exp(-(relative**2))
 
 

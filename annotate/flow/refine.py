@@ -64,11 +64,12 @@ def _search_and_merge(
     opposite = np.roll(np.arange(len(pairs)), len(pairs) // 2)
     first = filters.gray(filters.take(frames.on_device(size), pairs[:, 0]))
     second = filters.take(first, opposite)
-    error_before, error_after = (photometric.error(first, second, flow) for flow in (original, refined))
-    cycle_before, cycle_after = (
-        filters.length(filters.sample_along(flow, flow, opposite).add_(flow)) for flow in (original, refined)
-    )
 
+    def measure_errors(flow: Tensor) -> tuple[Tensor, Tensor]:
+        ends = filters.flow_ends(flow)
+        return photometric.error(first, second, ends), filters.length(filters.sample(flow, opposite, ends).add_(flow))
+
+    (error_before, cycle_before), (error_after, cycle_after) = map(measure_errors, (original, refined))
     is_near = filters.length(refined - original) < MAX_CHANGE * cycle_before
     # Within the tolerance the error may rise, because a chain that drifts is often more consistent than the true flow.
     is_consistent = cycle_after < cycle_before.clamp(min=CYCLE_TOLERANCE_PX)

@@ -66,21 +66,24 @@ def sample(
 
     result = images.new_empty(*indices.shape, *uv.shape[-2:], images.shape[-1])
     source = images.numpy()
-    is_interleaved = uv.stride(-3) == 1
-    at = (uv.movedim(-3, -1) if is_interleaved else uv).contiguous().numpy()
+    at = uv.contiguous().numpy()
+    how = cv2.INTER_NEAREST if nearest else cv2.INTER_LINEAR
     out = result.numpy()
     for n, t in np.ndenumerate(indices):
-        u, v = (at[n], None) if is_interleaved else at[n]
-        cv2.remap(source[t], u, v, cv2.INTER_NEAREST if nearest else cv2.INTER_LINEAR, out[n], cv2.BORDER_REPLICATE)  # pyright: ignore[reportCallIssue, reportArgumentType]
+        cv2.remap(source[t], at[n][0], at[n][1], how, out[n], cv2.BORDER_REPLICATE)
     return result
 
 
-def sample_along(
-    images: Float32[Tensor, "T H W C"], flow: Float32[Tensor, "B H W 2"], indices: Int[np.ndarray, " B"] | None = None
-) -> Float32[Tensor, "B H W C"]:
-    """Samples each image, or else `images[indices]`, where the flow of each pixel ends."""
-    ends = pixel_grid(*flow.shape[1:3], flow.device) + flow
-    return sample(images, np.arange(len(images)) if indices is None else indices, ends.movedim(-1, 1))
+def flow_ends(flow: Float32[Tensor, "B H W 2"]) -> Float32[Tensor, "B 2 H W"]:
+    """Returns the coordinates at which the flow of each pixel ends."""
+    if not _has_opencv(flow.device):
+        return (pixel_grid(*flow.shape[1:3], flow.device) + flow).movedim(-1, 1)
+    ends = flow.new_empty(len(flow), 2, *flow.shape[1:3])
+    for field, (u, v) in zip(flow.numpy(), ends.numpy()):
+        cv2.split(field, [u, v])
+        u += np.arange(u.shape[1], dtype=np.float32)
+        v += np.arange(len(v), dtype=np.float32)[:, None]
+    return ends
 
 
 def warp_by_homographies(
@@ -141,12 +144,17 @@ def mean(images: Float32[Tensor, "*batch h w"], side: int) -> Float32[Tensor, "*
 
 def deviation(images: Float32[Tensor, "*batch h w"], side: int) -> Float32[Tensor, "*batch h w"]:
     """Returns the standard deviation in windows of `side` x `side` pixels, after a Gaussian blur over 3 x 3."""
-    if _has_opencv(images.device):
-        smooth = _each(images, lambda image, out: cv2.GaussianBlur(image, (3, 3), 0, out))
-    else:
+    if not _has_opencv(images.device):
         smooth = _average(_average(_mirror(images, 1), 2), 2)
-    variance = mean(smooth * smooth, side).sub_(mean(smooth, side).square_()).clamp_(min=0)
-    return _each(variance, np.sqrt) if _has_opencv(images.device) else variance.sqrt_()
+        return (mean(smooth.square(), side) - mean(smooth, side).square()).clamp(min=0).sqrt()
+
+    def write(image: np.ndarray, out: np.ndarray) -> None:
+        smooth = np.asarray(cv2.GaussianBlur(image, (3, 3), 0), np.float32)
+        cv2.blur(smooth * smooth, (side, side), out)
+        out -= np.square(cv2.blur(smooth, (side, side)), out=smooth)
+        np.sqrt(np.maximum(out, 0, out=out), out=out)
+
+    return _each(images, write)
 
 
 def median(images: Shaped[Tensor, "B h w"], side: int) -> Shaped[Tensor, "B h w"]:
@@ -209,16 +217,20 @@ def select(
 
 def mark_highest(ids: Int32[Tensor, "H W"], images: Mapping[int, Float32[Tensor, "h w"]]) -> None:
     """Resizes the images to the size of `ids`, and writes there the key of the highest one, where that is positive."""
-    best = torch.zeros_like(ids, dtype=torch.float32)
-    for key, image in images.items():
-        (values,) = resize(image[None], ids.shape, cv2.INTER_LINEAR)
-        if _has_opencv(ids.device):
-            box = box_of(values.numpy() > 0)
-            ids.numpy()[box][values.numpy()[box] > best.numpy()[box]] = key
-        else:
-            box = ...
+    if not _has_opencv(ids.device):
+        best = torch.zeros_like(ids, dtype=torch.float32)
+        for key, image in images.items():
+            (values,) = resize(image[None], ids.shape, cv2.INTER_LINEAR)
             ids.masked_fill_(values > best, key)
-        best[box].clamp_(min=values[box])
+            best = best.maximum(values)
+        return
+
+    out, highest = ids.numpy(), np.zeros(ids.shape, np.float32)
+    for key, image in images.items():
+        resized = np.asarray(cv2.resize(image.numpy(), out.shape[::-1]), np.float32)
+        box = box_of(resized > 0)
+        out[box][resized[box] > highest[box]] = key
+        np.maximum(highest[box], resized[box], out=highest[box])
 
 
 @functools.lru_cache(32)
@@ -251,5 +263,6 @@ def _average(images: Tensor, side: int) -> Tensor:
     return averaged.view(*images.shape[:-2], *averaged.shape[-2:])
 
 
+@functools.cache
 def _has_opencv(device: Device) -> bool:
     return str(device) == "cpu"

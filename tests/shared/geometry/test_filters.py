@@ -30,7 +30,7 @@ CALLS = {
     "sample": lambda: filters.sample(IMAGES, INDICES, POSITIONS),
     "sample bytes": lambda: filters.sample(BYTES, INDICES, POSITIONS),
     "sample the nearest": lambda: filters.sample(WITH_HOLES, INDICES, POSITIONS, nearest=True),
-    "sample_along": lambda: filters.sample_along(IMAGES, FLOW, np.array([2, 0, 0])),
+    "flow_ends": lambda: filters.flow_ends(FLOW),
     "warp_by_homographies": lambda: filters.warp_by_homographies(IMAGES, INDICES, HOMOGRAPHIES),
     "enlarge": lambda: filters.resize(GRAY, (31, 40), cv2.INTER_LINEAR),
     "enlarge by the nearest": lambda: filters.resize(WITH_HOLES, (31, 40), cv2.INTER_NEAREST_EXACT),
