@@ -46,6 +46,8 @@ class Cycle:
     error_px: Float64[Tensor, "P N"]
     """The forward-backward error; inf where the flow leaves the image or starts under an overlay."""
     agrees: Bool[Tensor, "P N"]
+    is_accurate: Bool[Tensor, "P N"]
+    """The result of the stricter test, at the reference size."""
 
 
 class View:
@@ -153,9 +155,14 @@ class View:
     def _cycle(self, flow: Flow) -> Cycle:
         forward = self.grid(flow.forward)
         backward = torch.from_numpy(np.require(flow.backward, requirements="W"))  # torch warns of read-only arrays
-        error, agrees = warp.cycle(forward, backward, self.uv.float())
+        trip = warp.round_trip(forward, backward, self.uv.float())
         scene = self.scene[:: flow.stride][: len(forward)]
-        return Cycle(forward=forward.double(), error_px=error.double().where(scene, math.inf), agrees=agrees & scene)
+        return Cycle(
+            forward=forward.double(),
+            error_px=trip.error_px.double().where(scene, math.inf),
+            agrees=trip.is_consistent() & scene,
+            is_accurate=trip.is_accurate(self.to_reference) & scene,
+        )
 
     def landing(self, stride: int, every: int = 1, *, translates: bool = True) -> Landing | None:
         """Reprojects the grid points into the frame `stride` frames later, as if the scene were static.

@@ -4,6 +4,7 @@ Intrinsics broadcast like the points, so each frame may have its own. Functions 
 return the same kind. torch is imported only by the functions that need it, because most exports use only numpy.
 """
 
+from collections.abc import Sequence
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
@@ -35,6 +36,24 @@ def pixel_centers(height: int, width: int, like: Tensor | None = None) -> Float[
         indexing="ij",
     )
     return torch.stack((u, v), dim=-1)
+
+
+def margin[Array: (np.ndarray, Tensor)](
+    u: Float[Array, "*batch"], v: Float[Array, "*batch"], size: Sequence[int]
+) -> Float[Array, "*batch"]:
+    """Returns how far pixel coordinates lie inside an image of this height and width. It is negative outside."""
+    minimum = library(u).minimum
+    return minimum(minimum(u, size[1] - u), minimum(v, size[0] - v))
+
+
+def squared_length[Array: (np.ndarray, Tensor)](vectors: Float[Array, "*batch 2"]) -> Float[Array, " *batch"]:
+    """Returns the squared lengths of 2-D vectors. A sum over so short an axis would take four times as long."""
+    squares = vectors * vectors
+    return squares[..., 0] + squares[..., 1]
+
+
+def length[Array: (np.ndarray, Tensor)](vectors: Float[Array, "*batch 2"]) -> Float[Array, " *batch"]:
+    return library(vectors).sqrt(squared_length(vectors))
 
 
 def project[Array: (np.ndarray, Tensor)](
@@ -69,7 +88,7 @@ def rays[Array: (np.ndarray, Tensor)](
 ) -> Float[Array, "*batch 3"]:
     """Returns the camera-frame ray through each pixel coordinate, scaled to z = 1."""
     xy = (uv - intrinsics[..., 2:]) / intrinsics[..., :2]
-    return _library(xy).concatenate((xy, _library(xy).ones_like(xy[..., :1])), -1)
+    return library(xy).concatenate((xy, library(xy).ones_like(xy[..., :1])), -1)
 
 
 def unproject[Array: (np.ndarray, Tensor)](
@@ -123,7 +142,7 @@ def transform[Array: (np.ndarray, Tensor)](
 def invert[Array: (np.ndarray, Tensor)](target_from_source: Float[Array, "*batch 4 4"]) -> Float[Array, "*batch 4 4"]:
     """Inverts rigid 4x4 transforms."""
     rotation = target_from_source[..., :3, :3].swapaxes(-1, -2)
-    join = _library(target_from_source).concatenate
+    join = library(target_from_source).concatenate
     top = join((rotation, _multiply(-rotation, target_from_source[..., :3, 3:])), -1)
     return join((top, target_from_source[..., 3:, :]), -2)
 
@@ -137,7 +156,8 @@ def _multiply(matrix: Any, column: Any) -> Any:
     return products.multiply(matrix, column)
 
 
-def _library(array: np.ndarray | Tensor) -> Any:
+def library(array: np.ndarray | Tensor) -> Any:
+    """Returns the module of an array: numpy or torch."""
     return np if isinstance(array, np.ndarray) else import_module("torch")
 
 
@@ -155,7 +175,7 @@ def pointmap(
     column = rotation[:, :, 0] * x[:, None]
     row = rotation[:, :, 1] * y[:, None] + rotation[:, :, 2]
     axes = [(column[:, i, None] + row[:, i, :, None]) * z + translation[:, i] for i in range(3)]
-    return _library(z).stack(axes, -1)
+    return library(z).stack(axes, -1)
 
 
 def rigid_flow(

@@ -8,6 +8,7 @@ import torch
 from jaxtyping import Bool, Float32
 
 from ...shared.clip import AnnotatedClip, Depth, Motion, RawDepth
+from ...shared.geometry import stacks
 from ...shared.geometry.align import lad_scale_shift
 from ...shared.labels.weights import UNCERTAIN_SKY_CONFIDENCE
 from ...shared.origin import Origin
@@ -16,7 +17,6 @@ from ..cameras import flags
 from ..cameras.geometry.keyframes import with_keyframes
 from ..cameras.geometry.triangulate import Triangulation, triangulate
 from ..cameras.inputs.views import LONG_SIDE_PX
-from ..flow import warping
 from ..flow.workspace import Workspace
 from ..labels import Inputs, Labels
 from . import scores as depth_scores
@@ -213,7 +213,7 @@ def confidence(
     The confidence is quantized in steps of 1/16, so that it is cheap to store and never equals that of uncertain sky.
     """
     levels = np.round(16 / (1 + rel_sigma / MAX_REL_SIGMA)).astype(np.float32) / 16
-    enlarged = warping.resized(levels, valid.shape[1:], cv2.INTER_NEAREST_EXACT)
+    enlarged = stacks.resized(levels, valid.shape[1:], cv2.INTER_NEAREST_EXACT)
     return np.multiply(enlarged, valid, out=enlarged)
 
 
@@ -221,7 +221,7 @@ def _find_static_points(clip: AnnotatedClip, triangulation: Triangulation) -> Bo
     """Marks the triangulation's grid points that have no dynamic pixel and no overlay in or beside their cell."""
     assert clip.motion is not None
     excluded = clip.motion.dynamic if clip.overlay is None else clip.motion.dynamic | clip.overlay
-    cells = warping.resized(
+    cells = stacks.resized(
         excluded[triangulation.frames].view(np.uint8) * np.uint8(255), triangulation.precision.shape[1:]
     )
     return np.stack([cv2.dilate(frame, np.ones((3, 3), np.uint8)) == 0 for frame in cells])
@@ -231,7 +231,7 @@ def _log_ratios(
     raw: RawDepth, triangulation: Triangulation, usable: Bool[np.ndarray, "K h w"]
 ) -> Float32[np.ndarray, " N"]:
     """Returns the logarithm of raw depth / triangulated depth at the `usable` grid points."""
-    z = warping.resized(raw.z[triangulation.frames], usable.shape[1:], cv2.INTER_NEAREST_EXACT)
+    z = stacks.resized(raw.z[triangulation.frames], usable.shape[1:], cv2.INTER_NEAREST_EXACT)
     return np.log((z * triangulation.inverse_depth)[usable & (z > 0)])
 
 
@@ -247,7 +247,7 @@ def _preserve_scale(clip: AnnotatedClip, raw: RawDepth, triangulation: Triangula
         return replace(triangulation, precision=np.zeros_like(triangulation.precision))
 
     # Points that noise brings nearer seem more certain. To avoid that bias, select them again by the raw depth.
-    z = warping.resized(raw.z[triangulation.frames], usable.shape[1:], cv2.INTER_NEAREST_EXACT)
+    z = stacks.resized(raw.z[triangulation.frames], usable.shape[1:], cv2.INTER_NEAREST_EXACT)
     expected = np.exp(np.median(log_ratios)) * (z > 0) / (z + 1e-9)
     ratio = np.median(
         (z * triangulation.inverse_depth)[find_reliable_points(clip, replace(triangulation, inverse_depth=expected))]
@@ -315,7 +315,7 @@ def _convert_relative_depth(
     A frame whose fit fails, as with too few `usable` points, takes the mean fit of the others. The depth is 0 at pixels
     that come out near or beyond infinity, and everywhere if all fits fail.
     """
-    coarse = warping.resized(relative, usable.shape[1:], cv2.INTER_NEAREST_EXACT)
+    coarse = stacks.resized(relative, usable.shape[1:], cv2.INTER_NEAREST_EXACT)
     fits = {}
     for k in np.flatnonzero(usable.sum((1, 2)) >= MIN_POINTS):
         scale, shift = lad_scale_shift(

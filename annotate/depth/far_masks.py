@@ -6,9 +6,9 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, UInt8
 
+from ...shared.geometry.flow import Coordinates, nearest_values
 from ...shared.geometry.nearest import box_of
 from ...shared.geometry.solver import cauchy_weight
-from ..flow import warping
 from .areas import find_plain, label_components, mean_by_region
 from .scene_layers.static import COLOR_NOISE
 from .views import Map, PosedFrames
@@ -46,9 +46,7 @@ def propagate_masks(
     return carried
 
 
-def project_at_infinity(
-    views: PosedFrames, t: int, other: int
-) -> tuple[warping.Coordinates, Bool[np.ndarray, "h w"], Map]:
+def project_at_infinity(views: PosedFrames, t: int, other: int) -> tuple[Coordinates, Bool[np.ndarray, "h w"], Map]:
     """Projects frame t's pixels into frame `other` at infinite depth, on the CPU.
 
     Returns their coordinates, a mask of those that are in view, and their photometric error.
@@ -68,7 +66,7 @@ def _vote_on_sky(views: PosedFrames, t: int, keyframes: list[int], masks: Bool[n
     for key, mask in zip(keyframes, masks):
         at, is_inside, color_error = project_at_infinity(views, t, key)
         weight = is_inside * cauchy_weight(color_error**2, COLOR_NOISE)
-        votes += weight * warping.nearest_values(mask.view(np.uint8), at)
+        votes += weight * nearest_values(mask.view(np.uint8), at)
         total_weight += weight
     return votes, total_weight
 

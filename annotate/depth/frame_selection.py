@@ -5,8 +5,8 @@ from itertools import pairwise
 import numpy as np
 
 from ...shared.clip import AnnotatedClip, Flow
-from ..flow import warping
-from ..flow.warping import MIN_TRUST
+from ...shared.geometry import stacks
+from ...shared.geometry.flow import MIN_TRUST, pixel_grid, track_points
 
 EVERY_ON_CPU = 16
 """The default stride of a depth network on a CPU, in frames.
@@ -22,7 +22,7 @@ def choose_depth_frames(clip: AnnotatedClip, every: int | None, gpus: float = 0)
 
     If `every` is None, a GPU takes all frames. A CPU takes every 16th, and more where the view changes fast.
     """
-    frames = warping.evenly_spaced(len(clip.rgb), every or (1 if gpus else EVERY_ON_CPU))
+    frames = stacks.evenly_spaced(len(clip.rgb), every or (1 if gpus else EVERY_ON_CPU))
     if every or clip.flow is None:
         return frames
 
@@ -45,11 +45,11 @@ def _measure_flow_coverage(flow: Flow, first: int, last: int) -> float:
     middle = (first + last) // 2
     covered = np.zeros(1, bool)
     for end, sign in ((first, -1), (last, 1)):
-        u, v = warping.pixel_grid(flow.forward.shape[1:3])
+        u, v = pixel_grid(flow.forward.shape[1:3])
         at = (u[4::8, 4::8].copy(), v[4::8, 4::8].copy())
         is_followed = np.ones(1, bool)
         for t in range(middle, end, sign):
-            at, trust = warping.track_points(flow, t, sign, at)
+            at, trust = track_points(flow, t, sign, at)
             is_followed = is_followed & (trust > MIN_TRUST)
         covered = covered | is_followed
     return float(covered.mean())

@@ -41,9 +41,9 @@ def _triangulate_depth(config: Multiview, clip: AnnotatedClip, flow: FlowModel) 
     """
     import cv2
 
+    from ...shared.geometry import stacks
     from ..cameras.geometry import triangulate
     from ..cameras.geometry.keyframes import with_keyframes
-    from ..flow import warping
     from . import align
 
     cameras = clip.cameras
@@ -64,7 +64,7 @@ def _triangulate_depth(config: Multiview, clip: AnnotatedClip, flow: FlowModel) 
 
         # Upsample from the reliable points alone.
         share, total = (
-            warping.resized(np.where(is_reliable, values, np.float32(0)), size, cv2.INTER_LINEAR) for values in (1, d)
+            stacks.resized(np.where(is_reliable, values, np.float32(0)), size, cv2.INTER_LINEAR) for values in (1, d)
         )
         np.divide(share, total, out=z, where=(share > 0.5) & ~clip.motion.dynamic)
         confidence = align.confidence(1 / (d * np.sqrt(triangulation.precision + 1e-30)), z > 0)

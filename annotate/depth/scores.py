@@ -9,9 +9,8 @@ import numpy as np
 from jaxtyping import Bool, Float32, Int64
 
 from ...shared.clip import RawDepth
-from ...shared.geometry import filters
+from ...shared.geometry import filters, stacks
 from ..cameras.geometry.triangulate import Triangulation
-from ..flow import warping
 from .scene_layers import static
 from .views import PosedFrames
 
@@ -38,7 +37,7 @@ def score_depth_order(
     correlations = []
     stride = math.ceil(len(triangulation.frames) / MAX_FRAMES)
     for k, t in list(enumerate(triangulation.frames))[::stride]:
-        (network_z,) = warping.resized(raw.z[t : t + 1], is_reliable.shape[1:], cv2.INTER_NEAREST_EXACT)
+        (network_z,) = stacks.resized(raw.z[t : t + 1], is_reliable.shape[1:], cv2.INTER_NEAREST_EXACT)
         is_usable = is_reliable[k] & (network_z > 0)
         if is_usable.sum() >= MIN_POINTS and np.log(network_z[is_usable]).std() >= MIN_RELIEF:
             nearness = network_z[is_usable] if raw.inverse else -network_z[is_usable]

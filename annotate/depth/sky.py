@@ -13,10 +13,10 @@ import numpy as np
 from jaxtyping import Bool
 
 from ...shared.clip import KEY_STRIDE, AnnotatedClip, RawDepth
-from ...shared.geometry.flow import read
+from ...shared.geometry import stacks
+from ...shared.geometry.flow import nearest_values, read
 from ...shared.origin import Origin
 from ..cameras.flags import UNRELIABLE, WITHOUT_PARALLAX
-from ..flow import warping
 from ..flow.grid import FlowGrid
 from ..flow.workspace import Workspace
 from ..instances.segmenter import Segment
@@ -107,7 +107,7 @@ def _propagate_network_sky(clip: AnnotatedClip, raw: RawDepth, flow: FlowGrid) -
 
     views = _reduce_views(clip, flow)
     keyframes = [depth_frames[k] for k in choose_reference_frames(len(depth_frames))]
-    masks = warping.resized_mask(~raw.valid[keyframes], views.size)
+    masks = stacks.resized_mask(~raw.valid[keyframes], views.size)
     sky = far_masks.propagate_masks(
         clip.rgb, views, keyframes, masks, set(range(len(clip.rgb))).difference(depth_frames)
     )
@@ -121,7 +121,7 @@ def _segment_sky(
     """Returns the masks of what is certainly sky, and of what is possibly sky."""
     assert clip.cameras is not None
     views = _reduce_views(clip, flow)
-    sam_frames = warping.evenly_spaced(len(clip.rgb), 1 if segment is None else every)
+    sam_frames = stacks.evenly_spaced(len(clip.rgb), 1 if segment is None else every)
     frames = _prepare_frames(clip, raw, views, flow, sam_frames)
     if not frames:
         return np.zeros(clip.shape, bool), np.zeros(clip.shape, bool)
@@ -160,9 +160,9 @@ def _prepare_frames(
     depths = {}
     for source in chosen.tolist():
         t = allowed[np.abs(np.subtract(allowed, source)).argmin()]
-        (z,) = warping.resized_mask((raw.z[source] * raw.valid[source])[None], views.size)
+        (z,) = stacks.resized_mask((raw.z[source] * raw.valid[source])[None], views.size)
         if t != source:
-            z = warping.nearest_values(z, flow.trace(source, t))
+            z = nearest_values(z, flow.trace(source, t))
         if z.any():
             depths[t] = z
 
@@ -181,7 +181,7 @@ def _prepare_frames(
         is_background = np.ones(views.size, bool)
         for covered in (clip.overlay, clip.instances and clip.instances.ids):
             if covered is not None:
-                is_background &= warping.resized_mask(covered[t : t + 1] == 0, views.size)[0]
+                is_background &= stacks.resized_mask(covered[t : t + 1] == 0, views.size)[0]
         frames[t] = Frame(rgb=views.rgb[t], z=z, has_depth=has_depth, is_background=is_background)
     return frames
 
@@ -201,7 +201,7 @@ def _has_parallax(region: Mask, views: PosedFrames, flow: FlowGrid, t: int) -> b
         by_flow = flow.trace(other, t)
         by_rotation, is_inside, _ = far_masks.project_at_infinity(views, t, other)
         is_plain = find_plain(views.rgb[other]).view(np.uint8)
-        stays_plain = warping.nearest_values(is_plain, by_flow) & warping.nearest_values(is_plain, by_rotation)
+        stays_plain = nearest_values(is_plain, by_flow) & nearest_values(is_plain, by_rotation)
         gray, other_gray = (views.rgb[frame].mean(-1, dtype=np.float32) for frame in (t, other))
         changes = np.stack([gray - read(other_gray, *at) for at in (by_rotation, by_flow)])
         is_occluded = np.abs(changes).max(0) > 3 * COLOR_NOISE
@@ -226,7 +226,7 @@ def _share_verdicts(regions: dict[int, list[_Region]], views: PosedFrames) -> No
         at, is_inside, color_error = far_masks.project_at_infinity(views, t, source)
         looks_same = is_inside & (color_error < 2 * COLOR_NOISE)
         for verdict in (Verdict.UNCERTAIN, Verdict.SKY):
-            agrees = warping.nearest_values(_unite(regions[source], verdict, views).view(np.uint8), at)
+            agrees = nearest_values(_unite(regions[source], verdict, views).view(np.uint8), at)
             for region in regions[t]:
                 votes = agrees[region.mask & looks_same]
                 if votes.sum() > max(len(votes) / 2, region.mask.sum() / 10):

@@ -12,8 +12,8 @@ import cv2
 import numpy as np
 from jaxtyping import UInt8
 
+from ...shared.geometry import stacks
 from ...shared.geometry.nearest import nearest
-from ..flow import warping
 from ..instances.segmenter import Masks, PredictMasks, Prompts, predict_in_few_calls
 from ..instances.tracking import MIN_PIXELS, MIN_QUALITY
 from .areas import MAX_GRADIENT, Mask, erode, find_plain, label_components, mean_by_region, quantile
@@ -127,7 +127,7 @@ class _Search:
         row, column = spot
         region = self._plain_areas == self._plain_areas[spot]
         if masks is not None and masks.quality.max() > MIN_QUALITY:
-            region = warping.resized(masks.logits[:, masks.quality.argmax()], frame.z.shape, cv2.INTER_LINEAR)[0] > 0
+            region = stacks.resized(masks.logits[:, masks.quality.argmax()], frame.z.shape, cv2.INTER_LINEAR)[0] > 0
 
         self._untried &= erode(~region, 2)
         self._untried[:, max(column - MAX_OCCLUDER_PX, 0) : column + MAX_OCCLUDER_PX] = False

@@ -12,10 +12,9 @@ import torch
 from jaxtyping import Bool, Float32
 
 from ...shared.clip import Depth
-from ...shared.geometry import filters
+from ...shared.geometry import filters, stacks
 from ..cameras.geometry.triangulate import Triangulation
 from ..cameras.inputs.rough_depth import to_log
-from ..flow import warping
 from . import scores as depth_scores
 from .scene_layers import correction
 from .scene_layers.correction import NETWORK_SIGMA, Batch
@@ -41,7 +40,7 @@ def estimate_sigma(
         is_static: The grid points that show the static scene.
     """
     _, rows, columns = is_static.shape
-    log_z = to_log(warping.resized(depth.z, (rows, columns), cv2.INTER_NEAREST_EXACT) * is_static)
+    log_z = to_log(stacks.resized(depth.z, (rows, columns), cv2.INTER_NEAREST_EXACT) * is_static)
     views = views.resize((2 * rows, 2 * columns))
     precision = correction.find_usable_precision(log_z, triangulation, views)
 

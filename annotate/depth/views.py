@@ -1,6 +1,6 @@
 """Moves the depth of a static scene from one camera of a clip to another.
 
-Depth is ln z, NaN where it is not known. Coordinates are array indices, as in `shared.geometry.filters`.
+Depth is ln z, NaN where it is not known.
 """
 
 import math
@@ -66,16 +66,13 @@ class PosedFrames:
 
         Returns their coordinates and their log depth in those cameras. Points out of view get (0, 0) and NaN.
         """
-        height, width = self.size
-        intrinsics = self.intrinsics - (0, 0, camera.CENTER, camera.CENTER)
         others_from_pixels = relative_poses(self.world_from_cam, frames, others)
-        others_from_pixels[..., :3, :3] @= np.linalg.inv(camera.intrinsics_matrix(intrinsics[frames]))
-        pixels = Reprojection.of(self._pixels, self.upload(others_from_pixels), self.upload(intrinsics[others]))
+        others_from_pixels[..., :3, :3] @= np.linalg.inv(camera.intrinsics_matrix(self.intrinsics[frames]))
+        pixels = Reprojection.of(self._pixels, self.upload(others_from_pixels), self.upload(self.intrinsics[others]))
         uv, z_ratio = pixels.project(log_z.flatten(-2).neg().exp_())
 
         # NaN marks what is out of view, because on a CPU masks would take several times as long.
-        u, v = uv.unbind(-1)
-        margin = (width / 2 - (u - (width - 1) / 2).abs_()).minimum(height / 2 - (v - (height - 1) / 2).abs_())
+        margin = camera.margin(*uv.unbind(-1), self.size)
         nan_if_unseen = _zero_if_positive(margin.minimum(z_ratio - NEAR_Z))
         uv = (uv.mT + nan_if_unseen[..., None, :]).nan_to_num_(0).unflatten(-1, self.size)
         return uv, z_ratio.clamp(min=NEAR_Z).log_().add_(nan_if_unseen).unflatten(-1, self.size).add_(log_z)
@@ -83,7 +80,7 @@ class PosedFrames:
     def warp(self, log_z: Float32[Tensor, "B h w"], frames: Indices, others: Indices) -> Float32[Tensor, "B h w"]:
         """Forward-warps the log depth maps of `frames` into the cameras of the frames `others`, with a z-buffer."""
         uv, projected_log_z = self.project(log_z, frames, others)
-        u, v = uv.round_().flatten(-2).unbind(1)
+        u, v = uv.floor_().flatten(-2).unbind(1)
         inverse = log_z.new_zeros(len(log_z), math.prod(self.size))
         nearness = projected_log_z.flatten(1).neg_().exp_().nan_to_num_(0)
         inverse = inverse.scatter_reduce_(1, u.add(v, alpha=self.size[1]).long(), nearness, "amax").view(log_z.shape)

@@ -6,8 +6,7 @@ import numpy as np
 from jaxtyping import UInt8
 from torch import Tensor
 
-from ...shared.geometry import filters
-from . import warping
+from ...shared.geometry import filters, stacks
 
 
 class ClipFrames:
@@ -22,7 +21,7 @@ class ClipFrames:
 
     def at(self, size: Sequence[int]) -> UInt8[np.ndarray, "T h w 3"]:
         if (size := tuple(size)) not in self._arrays:
-            self._arrays[size] = warping.resized(self.rgb, size)
+            self._arrays[size] = stacks.resized(self.rgb, size)
         return self._arrays[size]
 
     def on_device(self, size: Sequence[int]) -> UInt8[Tensor, "T h w 3"]:

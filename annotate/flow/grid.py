@@ -11,11 +11,9 @@ import numpy as np
 from jaxtyping import UInt8
 
 from ...shared.clip import Flow
-from ...shared.geometry import filters
-from ...shared.geometry.flow import read
-from . import warping
+from ...shared.geometry import filters, stacks
+from ...shared.geometry.flow import Coordinates, Trust, pixel_grid, read, track_points, upsample_coordinates
 from .frames import ClipFrames
-from .warping import Coordinates, Trust
 
 NUM_PIXELS = 120 * 180
 """Pixels of the grid on which tracks are followed from frame to frame.
@@ -54,7 +52,7 @@ class FlowGrid:
 
     def reduced(self, size: tuple[int, int] | None = None) -> "FlowGrid":
         """Returns the grid downsampled to `size`, which by default has about `NUM_PIXELS` pixels."""
-        size = size or warping.shrink_by_integer(self.size, NUM_PIXELS)
+        size = size or stacks.shrink_by_integer(self.size, NUM_PIXELS)
         if size == self.size:
             return self
         if size not in self._reduced:
@@ -68,12 +66,12 @@ class FlowGrid:
         also lie before `start`.
         """
         sign = 1 if end > start else -1
-        u, v = pixels = warping.pixel_grid(self.size)
+        u, v = pixels = pixel_grid(self.size)
         trust = np.ones_like(u)
 
         for t in range(start + sign, end + sign, sign):
             if (t, -sign) not in self._steps:
-                self._steps[t, -sign] = warping.track_points(self.flow, t, -sign, pixels)
+                self._steps[t, -sign] = track_points(self.flow, t, -sign, pixels)
             previous_uv, consistency = self._steps[t, -sign]
             u = read(u, *previous_uv)
             v = read(v, *previous_uv)
@@ -94,7 +92,7 @@ class FlowGrid:
 
         def make_neighbor(key: int, share: float, at: Coordinates, trust: Trust) -> Neighbor:
             trust = np.asarray(cv2.resize(trust, (size[1], size[0])))
-            return Neighbor(key, share, warping.upsample_coordinates(at, size), trust)
+            return Neighbor(key, share, upsample_coordinates(at, size), trust)
 
         for first, last in pairwise(frames):
             if last - first > 1:

@@ -14,7 +14,7 @@ from jaxtyping import Float64, UInt8
 from ...shared.geometry import filters
 from ...shared.geometry.flow import Field
 from . import photometric
-from .photometric import Gray, as_batch
+from .photometric import Gray
 
 _TEST_SIDE_PX, _MATCH_SIDE_PX = 192, 384
 """The long sides to which frames are reduced to test their flow, and to match their features."""
@@ -44,10 +44,7 @@ def recover(first: Gray, second: Gray, flow: Field, search: Callable[[Gray, Gray
     retried = np.asarray(target - pixels, np.float32)
 
     # What has left the frame matches nothing, so its first flow must also be good to stay.
-    error, retried_error = (
-        photometric.error(as_batch(first), as_batch(second), filters.flow_ends(as_batch(field)))[0].numpy()
-        for field in (flow, retried)
-    )
+    error, retried_error = (photometric.error(first, second, field) for field in (flow, retried))
     has_left = ((target < 0) | (target > (width - 1, height - 1))).any(-1)
     stays = np.where(has_left, photometric.agreement(first, second, flow) > _MIN_AGREEMENT, error <= retried_error)
     stays = cv2.medianBlur(stays.view(np.uint8), 2 * photometric.WINDOW_PX + 1) > 0
@@ -57,9 +54,9 @@ def recover(first: Gray, second: Gray, flow: Field, search: Callable[[Gray, Gray
 
 def _measure_agreement(first: Gray, second: Gray, flow: Field) -> float:
     small_first, small_second = (_reduce(image, _TEST_SIDE_PX) for image in (first, second))
-    (small_flow,) = filters.resize_flow(as_batch(flow), small_first.shape).numpy()
+    (small_flow,) = filters.resize_flow(filters.as_batch(flow), small_first.shape).numpy()
     agreement = photometric.agreement(small_first, small_second, small_flow)
-    return float(np.average(agreement, weights=photometric.contrast(as_batch(small_first))[0].numpy()))
+    return float(np.average(agreement, weights=photometric.contrast(filters.as_batch(small_first))[0].numpy()))
 
 
 def _reduce(image: Gray, long_side_px: int) -> UInt8[np.ndarray, "h w"]:

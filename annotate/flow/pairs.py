@@ -16,7 +16,7 @@ from ...shared import camera
 from ...shared.clip import KEY_STRIDE, Flow
 from ...shared.geometry import filters
 from ...shared.geometry.flow import Field, read
-from ...shared.geometry.warp import length
+from ...shared.geometry.round_trip import RoundTrip
 from ..annotator import FlowModel, PairFlow
 from . import photometric
 from .dis import Dis, DisFlow
@@ -35,8 +35,8 @@ class _TrackedPoints(NamedTuple):
     """The positions of points after following the optical flow through several frames, with their reliability."""
 
     uv: Float32[np.ndarray, "N 2"]
-    cycle: Float32[np.ndarray, "N 2"]
-    """The sum of the forward-backward error vectors."""
+    back: Float32[np.ndarray, "N 2"]
+    """The sum of the backward flow at the end of each step."""
     trust: Float32[np.ndarray, " N"]
     """The photometric confidence of the worst step, from 0 to 1."""
     uncertainty: Float32[np.ndarray, " N"]
@@ -216,7 +216,7 @@ class PairFlows:
                 self._uncertainty.update(zip(uncertainties, filters.download(torch.cat([*uncertainties.values()]))))
 
     def _upload(self, image: np.ndarray) -> Tensor:
-        return filters.upload(np.asarray(image, np.float32), self._frames.device)[None]
+        return filters.as_batch(image, self._frames.device)
 
     def _downsample(self, larger: "PairFlows", pair: Pair) -> tuple[Tensor, Tensor | None]:
         """Returns a pair's flow from `larger` at this size, with the uncertainty of a forward pair."""
@@ -241,13 +241,16 @@ class PairFlows:
         has_uncertainty = first_step in self._uncertainty and any(step in self._uncertainty for step in steps)
         uncertainty = self._upload(self._uncertainty[first_step]) if has_uncertainty else None
         total = self._upload(self._fields[first_step])
-        only = np.zeros(1, np.int64)
         for step in steps:
-            ends = filters.flow_ends(total)
+            field = self._upload(self._fields[step])
             if uncertainty is not None and step in self._uncertainty:
-                of_step = filters.sample(self._upload(self._uncertainty[step])[..., None], only, ends)
+                field, of_step = filters.sample_along(
+                    total, [0], field, self._upload(self._uncertainty[step][..., None])
+                )
                 uncertainty = uncertainty.maximum(of_step[..., 0])
-            total = filters.sample(self._upload(self._fields[step]), only, ends).add_(total)
+            else:
+                (field,) = filters.sample_along(total, [0], field)
+            total = field.add_(total)
         return total, uncertainty
 
     def _chain(self, first: int, last: int) -> list[Pair]:
@@ -284,33 +287,31 @@ class PairFlows:
             (): _TrackedPoints(start_uv, zeros, zeros[:, 0] + 1, zeros[:, 0])
         }
         tracked = zip(*(self._track_points(steps, cache) for steps in chains))
-        ends, cycle, trust, uncertainty = (torch.from_numpy(np.stack(values)).to(points) for values in tracked)
+        ends, back, trust, uncertainty = (torch.from_numpy(np.stack(values)).to(points) for values in tracked)
 
         flow = ends - points
-        error = length(cycle)
-        confidence = trust * torch.exp(-((error / (0.5 + 0.02 * length(flow))) ** 2))
-        height, width = self.size
-        u, v = ends.unbind(-1)
-        inside = (u > 1) & (u < width - 1) & (v > 1) & (v < height - 1)
+        error = RoundTrip(flow, back).error_px
+        confidence = trust * torch.exp(-((error / (0.5 + 0.02 * camera.length(flow))) ** 2))
+        inside = camera.margin(*ends.unbind(-1), self.size) > 1
         return Matches(flow, confidence * inside, error, uncertainty)
 
     def _track_points(self, steps: tuple[Pair, ...], cache: dict[tuple[Pair, ...], _TrackedPoints]) -> _TrackedPoints:
         """Tracks points by optical flow through `steps`, a chain of frame pairs, such as ((0, 4), (4, 5)).
 
-        Their forward-backward error is summed on the way. The caller puts the start points in `cache[()]`. Intermediate
-        results are cached there too, so that chains which begin alike share work.
+        The caller puts the start points in `cache[()]`. Intermediate results are cached there too, so that chains which
+        begin alike share work.
         """
         if steps not in cache:
-            uv, cycle, trust, uncertainty = self._track_points(steps[:-1], cache)
+            uv, back, trust, uncertainty = self._track_points(steps[:-1], cache)
             i, j = steps[-1]
             end = uv + _sample(self._fields[i, j], uv)
-            back = end + _sample(self._fields[j, i], end)
+            back = back + _sample(self._fields[j, i], end)
             # Clips store only the forward uncertainty, so a backward step is judged from its end.
             forward_pair, start = ((i, j), uv) if i < j else ((j, i), end)
             trust = np.minimum(trust, _sample(self._trust(*forward_pair), start))
             if forward_pair in self._uncertainty:
                 uncertainty = np.maximum(uncertainty, _sample(self._uncertainty[forward_pair], start))
-            cache[steps] = _TrackedPoints(end, cycle + back - uv, trust, uncertainty)
+            cache[steps] = _TrackedPoints(end, back, trust, uncertainty)
         return cache[steps]
 
     def _trust(self, first: int, last: int) -> Map:
@@ -342,4 +343,4 @@ def certainty(uncertainty: Float[Tensor, "E N"]) -> Float[Tensor, "E N"] | None:
 
 
 def _sample(image: np.ndarray, uv: Float32[np.ndarray, "N 2"]) -> np.ndarray:
-    return read(image, *(uv - camera.CENTER).T[:, None])[0]
+    return read(image, *uv.T[:, None])[0]

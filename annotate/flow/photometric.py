@@ -8,7 +8,7 @@ from jaxtyping import Float32, Int, UInt8
 from torch import Tensor
 
 from ...shared.geometry import filters
-from ...shared.geometry.flow import Field
+from ...shared.geometry.flow import Field, read_along
 from ...shared.geometry.solver import cauchy_weight
 
 WINDOW_PX = 7
@@ -22,9 +22,10 @@ Indices = int | Int[np.ndarray, "..."]
 """The numbers of some frames, which broadcast against a batch."""
 
 
-def error(first: Maps, second: Maps, ends: Float32[Tensor, "B 2 H W"]) -> Maps:
-    """Returns the photometric error of flow with these ends, in gray levels, ignoring changes of brightness."""
-    return contrast(filters.sample(second[..., None], np.arange(len(second)), ends)[..., 0].sub_(first))
+def error(first: Gray, second: Gray, flow: Field) -> Map:
+    """Returns the photometric error of flow, in gray levels, ignoring changes of brightness."""
+    difference = read_along(second.astype(np.float32), flow) - first
+    return contrast(filters.as_batch(difference))[0].numpy()
 
 
 def contrast(images: Maps) -> Maps:
@@ -34,8 +35,7 @@ def contrast(images: Maps) -> Maps:
 
 def agreement(first: Gray, second: Gray, flow: Field) -> Map:
     """Scores each flow vector: near 1 if its two patches match, and near 0 if their error is twice their contrast."""
-    start, end, field = map(as_batch, (first, second, flow))
-    (relative,) = (error(start, end, filters.flow_ends(field)) / (contrast(start) + 4 * NOISE)).numpy()
+    relative = error(first, second, flow) / (contrast(filters.as_batch(first))[0].numpy() + 4 * NOISE)
     return np.exp(-(relative**2))
 
 
@@ -51,8 +51,3 @@ def color_error(
 def color_consistency(color_errors: Float32[Tensor, "*batch h w"], noise: float) -> Float32[Tensor, "*batch h w"]:
     """Returns how well the window around each pixel matches, from 0 to 1. It is 1/2 at an error of `noise`."""
     return cauchy_weight(filters.mean(color_errors, 3).square_(), noise)
-
-
-def as_batch(image: np.ndarray) -> Tensor:
-    """Returns a gray image or a flow field as a batch of one, on the CPU."""
-    return filters.upload(np.asarray(image, np.float32), "cpu")[None]

@@ -5,7 +5,7 @@ from jaxtyping import Float32, Int64
 from torch import Tensor
 
 from ...shared.geometry import filters
-from ...shared.geometry.warp import CYCLE_TOLERANCE_PX
+from ...shared.geometry.round_trip import TOLERANCE_PX, RoundTrip
 from . import photometric
 from .dis import MIN_SIDE_PX, DisFlow
 from .frames import ClipFrames
@@ -62,17 +62,16 @@ def _search_and_merge(
     refined = filters.upload(search(frames.at(size), pairs, start).flow, frames.device)
 
     opposite = np.roll(np.arange(len(pairs)), len(pairs) // 2)
-    first = filters.gray(filters.take(frames.on_device(size), pairs[:, 0]))
-    second = filters.take(first, opposite)
+    gray = filters.gray(filters.take(frames.on_device(size), pairs[:, 0]))[..., None]
 
     def measure_errors(flow: Tensor) -> tuple[Tensor, Tensor]:
-        ends = filters.flow_ends(flow)
-        return photometric.error(first, second, ends), filters.length(filters.sample(flow, opposite, ends).add_(flow))
+        warped, back = filters.sample_along(flow, opposite, gray, flow)
+        return photometric.contrast(warped.sub_(gray)[..., 0]), filters.length(RoundTrip(flow, back).gap)
 
     (error_before, cycle_before), (error_after, cycle_after) = map(measure_errors, (original, refined))
     is_near = filters.length(refined - original) < MAX_CHANGE * cycle_before
     # Within the tolerance the error may rise, because a chain that drifts is often more consistent than the true flow.
-    is_consistent = cycle_after < cycle_before.clamp(min=CYCLE_TOLERANCE_PX)
+    is_consistent = cycle_after < cycle_before.clamp(min=TOLERANCE_PX)
     is_accepted = is_consistent & (error_after < MAX_ERROR_RATIO * error_before)
     if from_scratch:  # a clearly lower photometric error is then enough
         is_accepted |= MAX_ERROR_RATIO * error_after < error_before

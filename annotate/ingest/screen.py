@@ -15,7 +15,9 @@ import numpy as np
 from jaxtyping import Bool, Float32, UInt8
 from pydantic import Field
 
+from ...shared import camera
 from ...shared.config import Config
+from ...shared.geometry.round_trip import RoundTrip
 from ...shared.video import SCAN_PIXELS, Thumbnail, Video
 from ..flow.dis import GrayscaleDis
 
@@ -373,16 +375,13 @@ def _consistent_share(forward: Float32[np.ndarray, "h w 2"], backward: Float32[n
 
     Pixels that leave the image do not count.
     """
-    from ...shared.geometry.flow import chain  # it imports OpenCV, which a recipe does not need
+    from ...shared.geometry.flow import pixel_grid, read_along  # it imports OpenCV, which a recipe does not need
 
-    height, width = forward.shape[:2]
-    ends = np.stack(np.meshgrid(np.arange(width), np.arange(height)), -1).astype(np.float32) + forward
-    error = chain(forward, backward)
-    inside = ((ends >= 0) & (ends <= (width - 1, height - 1))).all(-1)
-
-    pixel = max(height, width) / 720  # of a clip whose long side has 720
-    allowed = np.maximum(0.01 * np.linalg.norm(forward, axis=-1) + 0.5 * pixel, pixel)
-    return float((np.linalg.norm(error, axis=-1) < allowed)[inside].mean()) if inside.any() else 0.0
+    size = forward.shape[:2]
+    u, v = pixel_grid(size)
+    inside = camera.margin(u + forward[..., 0], v + forward[..., 1], size) >= camera.CENTER
+    is_accurate = RoundTrip(forward, read_along(backward, forward)).is_accurate(720 / max(size))
+    return float(is_accurate[inside].mean()) if inside.any() else 0.0
 
 
 def _standard_deviation(image: np.ndarray) -> float:

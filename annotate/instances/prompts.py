@@ -8,7 +8,7 @@ import numpy as np
 from jaxtyping import Bool, Float32, Int32
 
 from ...shared.clip import Instances
-from ..flow import warping
+from ...shared.geometry import stacks
 from .tracking import MIN_QUALITY, Mask, Proposal, ScoredMask, Track, Tracker, is_mostly_free
 
 MAX_POINTS = 8
@@ -55,8 +55,8 @@ def add_moving_instances(
     Returns all instances, old and new, and a list `parents` for merging them. If the new instance i is only a part of a
     detected object, such as its arm, `parents[i]` is that object's ID. Otherwise, it is i.
     """
-    motion_probability = warping.resized(probability, tracker.size, cv2.INTER_LINEAR)
-    detected_ids = warping.resized_mask(detected.ids, tracker.size)
+    motion_probability = stacks.resized(probability, tracker.size, cv2.INTER_LINEAR)
+    detected_ids = stacks.resized_mask(detected.ids, tracker.size)
 
     def propose(t: int, masks: list[ScoredMask]) -> list[Proposal]:
         binary_masks = [(logits > 0, iou) for logits, iou in masks]

@@ -16,9 +16,9 @@ import numpy as np
 import torch
 from jaxtyping import Bool, Float32, Int32, UInt8
 
-from ...shared.geometry import filters
-from ...shared.geometry.flow import read
-from ..flow import photometric, warping
+from ...shared.geometry import filters, stacks
+from ...shared.geometry.flow import pixel_grid, read, upsample_coordinates
+from ..flow import photometric
 from ..flow.grid import FlowGrid
 from .segmenter import Masks, Prompts, Segment, predict_in_few_calls
 
@@ -81,8 +81,8 @@ class Tracker:
 
     def __init__(self, flow: FlowGrid, segment: Segment, every: int) -> None:
         self._frames = frames = flow.frames
-        self.size = warping.shrink_by_integer(frames.size, NUM_PIXELS)
-        self.keyframes = warping.evenly_spaced(len(frames.rgb), every)
+        self.size = stacks.shrink_by_integer(frames.size, NUM_PIXELS)
+        self.keyframes = stacks.evenly_spaced(len(frames.rgb), every)
         self._rgb = frames.at(self.size)
         self._flow = flow.reduced()
         self._ask = segment(frames.rgb[self.keyframes])
@@ -95,7 +95,7 @@ class Tracker:
 
     def _resize_masks(self, output: Masks) -> list[ScoredMask]:
         logits = output.logits.reshape(-1, *output.logits.shape[2:]).clip(-MAX_LOGIT, MAX_LOGIT)
-        return list(zip(warping.resized(logits, self.size, cv2.INTER_LINEAR), output.quality.ravel().tolist()))
+        return list(zip(stacks.resized(logits, self.size, cv2.INTER_LINEAR), output.quality.ravel().tolist()))
 
     def track(self, proposed: Mapping[int, Sequence[Proposal]], occupied: Callable[[int], Mask]) -> list[Track]:
         """Links the candidate masks of all keyframes into object tracks, by their overlap after warping along the flow.
@@ -163,10 +163,10 @@ class Tracker:
         The vote restores parts that a mask has lost, and drops masks that appear only for a moment. It is skipped
         unless two other keyframes lie within `STEADY_FRAMES` frames.
         """
-        origins = {t: warping.pixel_grid(self.size)}
+        origins = {t: pixel_grid(self.size)}
         for other in self.keyframes:
             if 0 < abs(other - t) <= STEADY_FRAMES:
-                origins[other] = warping.upsample_coordinates(self._flow.trace(other, t), self.size)
+                origins[other] = upsample_coordinates(self._flow.trace(other, t), self.size)
         if len(origins) < 3:
             return {k: track.logits[t] for k, track in enumerate(tracks, 1) if t in track.logits}
 
@@ -184,7 +184,7 @@ class Tracker:
         """Warps the masks of keyframe `start` into keyframe t along the flow."""
         if not tracks:
             return {}
-        at = warping.upsample_coordinates(self._flow.trace(start, t), self.size)
+        at = upsample_coordinates(self._flow.trace(start, t), self.size)
         return {track: read(track.logits[start], *at) > 0 for track in tracks}
 
     def _extend_tracks(self, tracks: Sequence[Track], expected: dict[Track, Mask], t: int, occupied: Mask) -> None:

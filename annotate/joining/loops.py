@@ -125,7 +125,7 @@ class LoopFinder:
         first, second = self._graph.keyframes[source], self._graph.keyframes[target]
         tracked, is_tracked = _track(first.gray, read_along(second.gray, flow), points.numpy())
 
-        uv = torch.from_numpy(tracked + read(flow, *(tracked - camera.CENTER).T[:, None])[0])
+        uv = torch.from_numpy(tracked + read(flow, *tracked.T[:, None])[0])
         is_tracked &= sample_nearest(second.is_static, uv.numpy())
         weight = first.weight * torch.from_numpy(is_tracked) * warp.in_bounds(uv, *self._lens.size)
         if weight.sum() < MIN_TRACKED_POINTS:
@@ -167,7 +167,7 @@ class LoopFinder:
     def _unproject(self, keyframe: int, uv: Float[torch.Tensor, "M 2"]) -> Float[np.ndarray, "M 3"]:
         """Returns the points at these pixels in the keyframe's camera, with depth interpolated from its grid."""
         cells_per_px = np.divide(self._graph.problem.grid, self._lens.size, dtype=np.float32)[::-1]
-        in_grid = uv.numpy() * cells_per_px - camera.CENTER
+        in_grid = uv.numpy() * cells_per_px
         (inverse_depth,) = read(self._inverse_depth[keyframe], *in_grid.T[:, None])
         return camera.unproject(self._lens.to_pinhole(uv).double().numpy(), 1 / inverse_depth, self._intrinsics)
 
@@ -196,9 +196,10 @@ def _track(
         minEigThreshold=1e-3,
     )
 
-    correlation = (_unit_patches(first, start) * _unit_patches(second, end)).sum(1)
+    tracked = end + np.float32(camera.CENTER)
+    correlation = (_unit_patches(first, points) * _unit_patches(second, tracked)).sum(1)
     is_near = np.linalg.norm(end - start, axis=1) < 2 * INLIER_PX
-    return end + np.float32(camera.CENTER), (is_found.ravel() > 0) & is_near & (correlation > MIN_CORRELATION)
+    return tracked, (is_found.ravel() > 0) & is_near & (correlation > MIN_CORRELATION)
 
 
 def _normalize_contrast(gray: UInt8[np.ndarray, "H W"]) -> UInt8[np.ndarray, "H W"]:

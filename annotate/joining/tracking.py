@@ -15,9 +15,9 @@ from jaxtyping import Bool, Float, UInt8
 from torch import Tensor
 
 from ...shared.clip import KEY_STRIDE, AnnotatedClip, Flow
+from ...shared.geometry import stacks
 from ..cameras.geometry.keyframes import point_grid
 from ..cameras.inputs.views import LONG_SIDE_PX, MOVABLE_WEIGHT, SMEAR_PX
-from ..flow import warping
 from ..flow.dis import Dis
 from ..flow.grid import resized_flow
 from ..flow.pairs import PairFlows
@@ -156,7 +156,7 @@ def _at_working_size(rgb: UInt8[np.ndarray, "T H W 3"], *stored_flows: Flow | No
     """Returns the flow between any of these frames at the working size. What is not stored is computed on demand."""
     scale = min(1.0, LONG_SIDE_PX / max(rgb.shape[1:3]))
     size = round(scale * rgb.shape[1]), round(scale * rgb.shape[2])
-    flows = Workspace(warping.resized(rgb, size), Dis().load()).pairs
+    flows = Workspace(stacks.resized(rgb, size), Dis().load()).pairs
     flows.remember(*(resized_flow(flow, size) for flow in stored_flows if flow is not None))
     return flows
 
@@ -201,7 +201,7 @@ def _make_keyframe(
     dynamic = None if clip.motion is None else clip.motion.dynamic
     for masks, masked_weight in ((dynamic, MOVABLE_WEIGHT), (clip.overlay, 0.0)):
         if masks is not None:
-            (mask,) = warping.resized_mask(masks[t : t + 1], flows.size)
+            (mask,) = stacks.resized_mask(masks[t : t + 1], flows.size)
             weight[cv2.dilate(mask.astype(np.uint8), margin) > 0] = masked_weight
 
     assert clip.depth is not None

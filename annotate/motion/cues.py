@@ -14,8 +14,7 @@ from jaxtyping import Float32, Int8, UInt8
 from torch import Tensor
 
 from ...shared.clip import Cameras, Flow
-from ...shared.geometry import filters
-from ..flow import warping
+from ...shared.geometry import filters, stacks
 from .neighbors import Coordinates, FlowTracker, Maps, NeighborFrames, is_in_bounds, length
 
 GAPS = (1, 3, 8)
@@ -49,7 +48,7 @@ class MotionCues:
 
     def __init__(self, rgb: UInt8[np.ndarray, "T H W 3"], cameras: Cameras, flow: Flow, device: str = "cpu") -> None:
         """Resizes a clip's frames to the flow's resolution, and puts them, a blurred copy and the flow on `device`."""
-        frames = warping.resized(rgb, flow.forward.shape[1:3])
+        frames = stacks.resized(rgb, flow.forward.shape[1:3])
         smooth = np.zeros((*frames.shape[:3], 4), np.float32)
         smooth[..., :3] = frames
         for t in range(len(smooth)):

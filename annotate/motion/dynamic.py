@@ -17,6 +17,7 @@ from scipy import ndimage
 
 from ...shared import camera
 from ...shared.clip import AnnotatedClip, Instances
+from ...shared.geometry import stacks
 from ..annotator import FlowModel
 from ..cameras import flags
 from ..cameras.geometry.keyframes import with_keyframes
@@ -24,7 +25,6 @@ from ..cameras.inputs import rough_depth
 from ..depth.sky import find_sky
 from ..fixed import watermarks
 from ..fixed.edges import EdgeStatistics, to_small_gray
-from ..flow import warping
 from ..flow.grid import FlowGrid
 from ..flow.workspace import Workspace
 from ..instances import prompts
@@ -79,7 +79,7 @@ class FindDynamic:
 
         pairs = with_keyframes(clip.rgb, workspace, self.long_side_px)
         adjacent_flow = workspace.follow_refined(clip.flow, self.long_side_px)
-        coarse_flow = adjacent_flow.reduced(warping.size_within(clip.shape[1:], evidence.NUM_PIXELS))
+        coarse_flow = adjacent_flow.reduced(stacks.size_within(clip.shape[1:], evidence.NUM_PIXELS))
         inverse_depth = _normalized_inverse_depth(clip, coarse_flow)
         nearness = inverse_depth * _has_parallax(clip)
 
@@ -91,7 +91,7 @@ class FindDynamic:
         else:
             intrinsics = camera.resized(clip.cameras.intrinsics, clip.shape[1:], coarse_flow.size)
             logits = self.weigh(coarse_flow.rgb, replace(clip.cameras, intrinsics=intrinsics), coarse_flow.flow)
-            logits = np.where(warping.resized_mask(excluded, logits.shape[1:]), np.float32(-MAX_LOGIT), logits)
+            logits = np.where(stacks.resized_mask(excluded, logits.shape[1:]), np.float32(-MAX_LOGIT), logits)
             plain_movers = plain.find_moving_surfaces(clip, coarse_flow, excluded)
 
         vote = voting.InstanceMotionVote(clip, pairs, coarse_flow, nearness, plain_movers, self.still_px)
@@ -109,7 +109,7 @@ class FindDynamic:
             dynamic, non_solid, instances = _segment_motion_with_sam(clip, logits, vote, tracker, coarse_flow)
         attached = attached & ~excluded
         dynamic = (dynamic & ~excluded) | attached
-        doubtful = non_solid | is_fixed | warping.resized_mask(plain_movers, clip.shape[1:])
+        doubtful = non_solid | is_fixed | stacks.resized_mask(plain_movers, clip.shape[1:])
 
         # Beside an attached object, even well tracked regions are refuted. That may be wrong, so it lowers the score.
         overruled = attached if attached.any() else refuted
@@ -158,7 +158,7 @@ def _segment_motion_without_sam(clip: AnnotatedClip, logits: MotionLogits, vote:
 
     ids = clip.instances.ids
     count = clip.instances.count
-    moves = vote(warping.resized_mask(ids, logits.shape[1:]), count, _probability(logits))
+    moves = vote(stacks.resized_mask(ids, logits.shape[1:]), count, _probability(logits))
     return np.where(ids > 0, _mask_moving_instances(moves, ids), dynamic & (not clip.instances.is_complete))
 
 
@@ -173,7 +173,7 @@ def _find_refuted_regions(
     """
     dynamic = dynamic & ~attached
     ids = np.zeros(logits.shape, np.int32)
-    ndimage.label(warping.resized_mask(dynamic, logits.shape[1:]), output=ids)
+    ndimage.label(stacks.resized_mask(dynamic, logits.shape[1:]), output=ids)
     static_ids = verify.find_static_instances(
         clip, flow, range(len(ids)), ids, logits > DYNAMIC_LOGIT, accepts_tracked=not attached.any()
     )
@@ -191,12 +191,12 @@ def _segment_motion_with_sam(
     updated instance segmentation.
     """
     detected = clip.instances or Instances(ids=np.zeros(clip.shape, np.int32), source="sam2")
-    logits = prompts.suppress_border_regions(raw_logits, warping.resized_mask(detected.ids, raw_logits.shape[1:]) > 0)
+    logits = prompts.suppress_border_regions(raw_logits, stacks.resized_mask(detected.ids, raw_logits.shape[1:]) > 0)
     probability = _probability(logits)
     num_detected = detected.count
     instances, parents = prompts.add_moving_instances(detected, tracker, probability)
 
-    ids = warping.resized_mask(instances.ids, logits.shape[1:])
+    ids = stacks.resized_mask(instances.ids, logits.shape[1:])
     moves = vote(ids, len(instances.classes), probability)
     every_id = np.arange(len(parents))
     is_part = every_id != parents
@@ -251,7 +251,7 @@ def _find_unknown_motion(dynamic: Masks, doubtful: Masks, instances: Instances |
 
     # If enough pixels of an instance seem to move, all of its pixels are uncertain.
     if instances is not None:
-        coarse_ids = warping.resized_mask(instances.ids, grid_size)
+        coarse_ids = stacks.resized_mask(instances.ids, grid_size)
         instance_may_move = voting.seem_to_move(coarse_ids, instances.count, _probability(logits))
         may_move |= instance_may_move[instances.ids]
 
@@ -326,8 +326,8 @@ def _score_mask_stability(dynamic: Masks, logits: MotionLogits, *, ignored: Mask
     Uncertain pixels, with logits from 0 to `CONFIDENT_LOGIT`, never count as disagreeing. Neither do the `ignored`
     pixels, for which better evidence has overruled the logits.
     """
-    dynamic = warping.resized_mask(dynamic & ~ignored, logits.shape[1:])
-    logits = logits * ~warping.resized_mask(ignored, logits.shape[1:])
+    dynamic = stacks.resized_mask(dynamic & ~ignored, logits.shape[1:])
+    logits = logits * ~stacks.resized_mask(ignored, logits.shape[1:])
     disagreement = np.mean(np.where(dynamic, logits < 0, logits > CONFIDENT_LOGIT))
     union = np.mean(dynamic | (logits > CONFIDENT_LOGIT))
     smoothing = 0.005  # so that two empty masks agree

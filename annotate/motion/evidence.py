@@ -7,10 +7,9 @@ import torch
 from jaxtyping import Float32, UInt8
 
 from ...shared.clip import Cameras, Flow
-from ...shared.geometry.flow import read
+from ...shared.geometry import stacks
+from ...shared.geometry.flow import MIN_TRUST, pixel_grid, read, track_points
 from ...shared.process.clock import in_network
-from ..flow import warping
-from ..flow.warping import MIN_TRUST
 from ..networks.inference import Inference
 from ..networks.sharing import shareable
 from .cues import MotionCues
@@ -70,7 +69,7 @@ def load(device: str, every: int = 1) -> PredictMotion:
     predict = _load_network(device)
 
     def predict_motion(rgb: np.ndarray, cameras: Cameras, flow: Flow) -> MotionLogits:
-        frames = warping.evenly_spaced(len(rgb), every)
+        frames = stacks.evenly_spaced(len(rgb), every)
         return smooth_along_flow(predict(rgb, cameras, flow, frames), frames, flow)
 
     return predict_motion
@@ -78,7 +77,7 @@ def load(device: str, every: int = 1) -> PredictMotion:
 
 def smooth_along_flow(logits: Float32[np.ndarray, "K h w"], frames: Sequence[int], flow: Flow) -> MotionLogits:
     """Smooths the motion logits of `frames` and extends them to all frames, by a decaying average along the flow."""
-    grid = warping.pixel_grid(logits.shape[1:])
+    grid = pixel_grid(logits.shape[1:])
 
     # The two channels are the weighted logit and its weight.
     observed = np.zeros((len(flow.forward) + 1, 2, *logits.shape[1:]), np.float32)
@@ -89,7 +88,7 @@ def smooth_along_flow(logits: Float32[np.ndarray, "K h w"], frames: Sequence[int
     for sign in (1, -1):
         propagated = np.zeros_like(observed[0])
         for t in range(len(observed))[::sign][1:]:
-            at, trust = warping.track_points(flow, t, -sign, grid)
+            at, trust = track_points(flow, t, -sign, grid)
             propagated = (DECAY * trust + MIN_TRUST) * np.stack(
                 [read(channel, *at) for channel in propagated + observed[t - sign]]
             )

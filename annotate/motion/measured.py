@@ -7,10 +7,9 @@ from jaxtyping import Bool
 
 from ...shared import camera
 from ...shared.clip import AnnotatedClip
-from ...shared.geometry import warp
+from ...shared.geometry import stacks, warp
 from ...shared.geometry.views import Reprojection, relative_poses
 from ..cameras.geometry.triangulate import find_outliers
-from ..flow import warping
 from ..flow.pairs import PairFlows
 
 VANISHED_FRAMES = (1, 2, 4, 8)
@@ -28,7 +27,7 @@ def find_moving_pixels(clip: AnnotatedClip, pairs: PairFlows) -> Bool[np.ndarray
     assert clip.depth is not None
     assert clip.cameras is not None
     coarse_outliers = find_outliers(pairs, clip.cameras, clip.depth.z).astype(np.float32)
-    is_outlier = warping.resized(coarse_outliers, clip.shape[1:], cv2.INTER_LINEAR) > 0.5
+    is_outlier = stacks.resized(coarse_outliers, clip.shape[1:], cv2.INTER_LINEAR) > 0.5
     return (is_outlier & clip.depth.valid) | find_vanished_points(clip)
 
 

@@ -1,7 +1,6 @@
 """Locates a frame's pixels in the frames before and after it: by optical flow, and as static points at some depth.
 
 Everything is on the grid of the flow, for a batch of B frames, with S = 2 sides in time and G frames on each side.
-Coordinates are array indices: the first pixel's center is at 0.
 """
 
 from collections.abc import Sequence
@@ -14,7 +13,8 @@ from torch import Tensor
 
 from ...shared import camera
 from ...shared.clip import Cameras, Flow
-from ...shared.geometry import filters, warp
+from ...shared.geometry import filters
+from ...shared.geometry.round_trip import RoundTrip
 from ...shared.geometry.views import Reprojection, relative_poses
 
 NEAR_Z = 0.05
@@ -77,9 +77,9 @@ class FlowTracker:
         grid = flow.forward.shape[1:3]
         self._world_from_cam = cameras.world_from_cam
         self._last = len(flow.forward)
-        self._intrinsics = camera.resized(cameras.intrinsics, size, grid) - (0, 0, camera.CENTER, camera.CENTER)
+        self._intrinsics = camera.resized(cameras.intrinsics, size, grid)
         self._steps = torch.from_numpy(np.concatenate((flow.forward, flow.backward))).to(device)
-        self.pixels = (camera.pixel_centers(*grid, like=self._steps) - camera.CENTER).movedim(-1, 0).contiguous()
+        self.pixels = filters.pixel_grid(*grid, device).movedim(-1, 0).contiguous()
 
     def neighbors(self, frames: Sequence[int], gaps: Sequence[int]) -> NeighborFrames:
         """Tracks the pixels of `frames` into nearby frames, and computes the relative camera poses of those frames.
@@ -92,7 +92,7 @@ class FlowTracker:
         at = self.pixels.expand(*signs.shape, -1, -1, -1)
         ends = []
         for gap in range(max(gaps)):
-            at = self._advance(at, first + gap * signs, signs)
+            at = at + self._sample_flow(at, first + gap * signs, signs)
             if gap + 1 in gaps:
                 ends.append(at)
 
@@ -111,30 +111,26 @@ class FlowTracker:
 
     def cycle_error(self, frames: Sequence[int], adjacent: NeighborFrames) -> Float32[Tensor, "B S h w"]:
         """Returns the forward-backward error of the flow to the adjacent frames, in pixels."""
-        back = self._advance(adjacent.ends[:, :, 0], adjacent.frames[:, :, 0], -self._signs(frames))
-        return length(back - self.pixels)
+        ends = adjacent.ends[:, :, 0]
+        back = self._sample_flow(ends, adjacent.frames[:, :, 0], -self._signs(frames))
+        return RoundTrip((ends - self.pixels).movedim(-3, -1), back.movedim(-3, -1)).error_px
 
     def _signs(self, frames: Sequence[int]) -> Int64[np.ndarray, "B S"]:
         return np.array([(-1 if t else 1, 1 if t < self._last else -1) for t in frames])
 
-    def _advance(
+    def _sample_flow(
         self, at: Float32[Tensor, "B S 2 h w"], frames: Int64[np.ndarray, "B S"], signs: Int64[np.ndarray, "B S"]
     ) -> Float32[Tensor, "B S 2 h w"]:
-        """Moves the points `at` along the optical flow by one frame, forwards or backwards according to `signs`.
-
-        Beyond the ends of the clip, the points stay where they are.
-        """
+        """Returns the flow of the points `at` to the next or previous frame, by `signs`. It is 0 beyond the clip."""
         earlier = np.minimum(frames, frames + signs)
         exists = (earlier >= 0) & (earlier < self._last)
         step = filters.sample(self._steps, exists * (earlier + (signs < 0) * self._last), at).movedim(-1, -3)
-        return torch.addcmul(at, step, at.new_tensor(exists[..., None, None, None]))
+        return step.mul_(at.new_tensor(exists[..., None, None, None]))
 
 
 def is_in_bounds(uv: Float32[Tensor, "*batch 2 h w"]) -> Bool[Tensor, "*batch h w"]:
-    u, v = uv.unbind(-3)
-    height, width = uv.shape[-2:]
-    return torch.maximum((u - (width - 1) / 2).abs_() - width / 2, (v - (height - 1) / 2).abs_() - height / 2) < 0
+    return camera.margin(*uv.unbind(-3), uv.shape[-2:]) > 0
 
 
 def length(vectors: Float32[Tensor, "*batch 2 h w"]) -> Float32[Tensor, "*batch h w"]:
-    return warp.length(vectors.movedim(-3, -1))
+    return camera.length(vectors.movedim(-3, -1))

@@ -7,9 +7,8 @@ from jaxtyping import Bool
 from scipy import ndimage
 
 from ...shared.clip import AnnotatedClip
-from ...shared.geometry import filters
+from ...shared.geometry import filters, stacks
 from ...shared.geometry.nearest import nearest
-from ..flow import warping
 from ..flow.grid import FlowGrid
 from .neighbors import Coordinates, FlowTracker, length
 from .solid import MAX_ERROR_RATIO, MIN_SHIFT_PX, SMEAR_PX
@@ -32,7 +31,7 @@ def find_moving_surfaces(clip: AnnotatedClip, flow: FlowGrid, excluded: Bool[np.
     tracks = FlowTracker(flow.flow, clip.cameras, clip.shape[1:])
     rgb = flow.rgb
     is_plain = np.stack([measure_contrast(frame) for frame in rgb]) < MIN_CONTRAST
-    is_plain &= ~warping.resized_mask(excluded, is_plain.shape[1:])
+    is_plain &= ~stacks.resized_mask(excluded, is_plain.shape[1:])
     gray = filters.mean(torch.from_numpy(rgb.mean(-1, np.float32)), 3)[..., None]
     drifts = np.zeros_like(is_plain)
     errors = np.zeros((3, *drifts.shape), np.float32)  # if a pixel moves with its surface, is static, or is shading

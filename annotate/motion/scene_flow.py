@@ -160,7 +160,7 @@ class _SceneFlowEstimator:
         ends = uv + forward
         tests = {
             "in_bounds": warp.in_bounds(ends, height, width),
-            "cycle": warp.cycle(forward[None], upload(flow.backward[pair])[None], uv)[1][0],
+            "cycle": warp.round_trip(forward, upload(flow.backward[pair]), uv).is_consistent(),
             "depth_here": at_start(self._has_depth[t]),
             "depth_there": at_end(self._has_depth[later]) > 0.999,  # at all four pixels around
             "edge_here": at_start(self._smooth[t]),

@@ -10,10 +10,11 @@ from scipy import ndimage
 
 from ...shared import camera
 from ...shared.clip import KEY_STRIDE, AnnotatedClip
+from ...shared.geometry import stacks
+from ...shared.geometry.flow import move_points, pixel_grid
 from ...shared.geometry.views import Reprojection, relative_poses
 from ..cameras.geometry.triangulate import median_depth
 from ..depth.views import NEAR_Z
-from ..flow import warping
 from ..flow.grid import FlowGrid
 from ..flow.pairs import PairFlows
 
@@ -76,11 +77,9 @@ class InstanceMotionVote:
         if not count:
             return np.zeros((len(ids), 1), bool)
 
-        probability = np.maximum(probability, warping.resized_mask(self._plain_movers, probability.shape[1:]))
+        probability = np.maximum(probability, stacks.resized_mask(self._plain_movers, probability.shape[1:]))
         scene_depth = median_depth(self._pairs, self._poses, self._intrinsics_at(self._pairs.size))
-        is_fast = warping.resized_mask(
-            self._measure_residual_speed(scene_depth) > self._still_px, probability.shape[1:]
-        )
+        is_fast = stacks.resized_mask(self._measure_residual_speed(scene_depth) > self._still_px, probability.shape[1:])
         seems_to_move, travels = (
             ndimage.convolve1d(_vote_margins(ids, count, votes), np.ones(2 * WINDOW + 1), 0, mode="constant") > 0
             for votes in (probability, probability * is_fast)
@@ -126,11 +125,11 @@ class InstanceMotionVote:
         The camera's flow depends on depth, so both `scene_depth` and infinity are tried, and the larger speed is kept.
         It is thus small only if both the camera and the point stay in place.
         """
-        size = warping.shrink_by_integer(self._flow.size, NUM_PIXELS)
+        size = stacks.shrink_by_integer(self._flow.size, NUM_PIXELS)
         poses = self._poses
         flow = self._flow.reduced(size).flow
         intrinsics = self._intrinsics_at(size).astype(np.float32)
-        grid = warping.pixel_grid(size)
+        grid = pixel_grid(size)
 
         speed = np.zeros((len(poses), *size), np.float32)
         for t in range(len(poses)):
@@ -138,13 +137,13 @@ class InstanceMotionVote:
             at = grid
             other = int(np.clip(t + sign * WINDOW, 0, len(poses) - 1))
             for frame in range(t, other, sign):
-                at = warping.move_points(flow, frame, sign, at)
+                at = move_points(flow, frame, sign, at)
 
-            rays = camera.rays(np.dstack(grid) + camera.CENTER, intrinsics[t])
+            rays = camera.rays(np.dstack(grid), intrinsics[t])
             seen = Reprojection.of(rays, relative_poses(poses, t, other).astype(np.float32), intrinsics[other])
             for inverse_depth in (0, 1 / scene_depth):
                 uv, _ = replace(seen, shift=seen.shift * inverse_depth).project(near=NEAR_Z)
-                residual = uv - camera.CENTER - np.dstack(at)
+                residual = uv - np.dstack(at)
                 speed[t] = np.maximum(speed[t], np.hypot(residual[..., 0], residual[..., 1]) / abs(other - t))
         return speed * (KEY_STRIDE * max(self._pairs.size) / max(size))
 

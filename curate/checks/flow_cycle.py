@@ -32,15 +32,11 @@ class FlowCycle(Check):
         if 1 not in view.cycle:
             return {}
         cycle = view.cycle[1]
-        scale = view.to_reference
         inside = cycle.error_px.isfinite()
         if not inside.any():
             return {}
 
-        length = scale * cycle.forward.norm(dim=-1)
-        tolerance_px = (0.01 * length + 0.5).clamp(min=1)
-        consistent = inside & (scale * cycle.error_px < tolerance_px)
-
-        by_pair = (consistent.sum(1) / inside.sum(1)).numpy()
-        scores = {"fb_ok": float(consistent.sum() / inside.sum()), "flow_px": float(length.mean())}
+        length = view.to_reference * cycle.forward.norm(dim=-1)
+        by_pair = (cycle.is_accurate.sum(1) / inside.sum(1)).numpy()
+        scores = {"fb_ok": float(cycle.is_accurate.sum() / inside.sum()), "flow_px": float(length.mean())}
         return {**scores, **reduce_by_frame_range("fb_ok_worst", by_pair, min)}

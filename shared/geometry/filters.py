@@ -1,7 +1,6 @@
 """Samples, resizes and filters batches of images on any device. No other geometry asks which device it runs on.
 
-On a CPU, OpenCV replaces torch where it is several times as fast. Coordinates are array indices, as OpenCV reads them:
-the first pixel's center is at 0. Nothing here waits for a GPU, except `download`.
+On a CPU, OpenCV replaces torch where it is several times as fast. Nothing here waits for a GPU, except `download`.
 """
 
 import functools
@@ -16,12 +15,14 @@ from torch import Tensor
 
 from .. import camera
 from . import warp
+from .flow import FlowEnds, read
 from .nearest import box_of
 
 Device = torch.device | str
 
 _BATCH_PIXELS_ON_CPU, _BATCH_PIXELS_ON_GPU = 100_000, 10_000_000
 """A CPU takes what fits its cache, and a GPU all frames of a usual clip."""
+_INDEX_FROM_UV = np.array([[1, 0, -camera.CENTER], [0, 1, -camera.CENTER], [0, 0, 1]])
 
 
 def batches(count: int, pixels_each: int, device: Device) -> Iterator[slice]:
@@ -33,6 +34,11 @@ def batches(count: int, pixels_each: int, device: Device) -> Iterator[slice]:
 def upload(array: np.ndarray, device: Device) -> Tensor:
     """Returns an array as a tensor on a device. On a CPU, the two may share their memory."""
     return torch.from_numpy(np.require(array, requirements="C")).to(device, non_blocking=True)
+
+
+def as_batch(image: np.ndarray, device: Device = "cpu") -> Float32[Tensor, "1 H W *C"]:
+    """Uploads an image or a flow field as a batch of one."""
+    return upload(np.asarray(image, np.float32), device)[None]
 
 
 def download(tensor: Tensor) -> np.ndarray:
@@ -47,8 +53,8 @@ def take(images: Tensor, indices: Sequence[int] | Int[np.ndarray, " *batch"]) ->
 
 @functools.lru_cache(16)
 def pixel_grid(height: int, width: int, device: Device) -> Float32[Tensor, "H W 2"]:
-    """Returns the coordinates (u, v) of all pixels. Callers share the result, so do not change it."""
-    return (camera.pixel_centers(height, width) - camera.CENTER).float().to(device, non_blocking=True)
+    """Returns the coordinates (u, v) of all pixel centers. Callers share the result, so do not change it."""
+    return camera.pixel_centers(height, width).float().to(device, non_blocking=True)
 
 
 def sample(
@@ -60,30 +66,34 @@ def sample(
 ) -> Shaped[Tensor, "*batch h w C"]:
     """Samples `images[indices]` at the finite coordinates `uv`, bilinearly by default, with the border replicated."""
     if not _has_opencv(images.device):
-        at = uv.movedim(-3, -1) + camera.CENTER
+        at = uv.movedim(-3, -1)
         values = warp.sample(take(images, indices).float(), at, mode="nearest" if nearest else "bilinear")
         return values if images.is_floating_point() else values.round().to(images.dtype)
 
     result = images.new_empty(*indices.shape, *uv.shape[-2:], images.shape[-1])
     source = images.numpy()
-    at = uv.contiguous().numpy()
+    at = uv.numpy()
     how = cv2.INTER_NEAREST if nearest else cv2.INTER_LINEAR
     out = result.numpy()
     for n, t in np.ndenumerate(indices):
-        cv2.remap(source[t], at[n][0], at[n][1], how, out[n], cv2.BORDER_REPLICATE)
+        read(source[t], *at[n], how, out[n])
     return result
 
 
-def flow_ends(flow: Float32[Tensor, "B H W 2"]) -> Float32[Tensor, "B 2 H W"]:
-    """Returns the coordinates at which the flow of each pixel ends."""
+def sample_along(
+    flow: Float32[Tensor, "B H W 2"], indices: Sequence[int] | Int[np.ndarray, " B"], *images: Float32[Tensor, "..."]
+) -> list[Float32[Tensor, "B H W _"]]:
+    """Samples the frames `indices` of each stack of channels-last images where the flow of each pixel ends."""
     if not _has_opencv(flow.device):
-        return (pixel_grid(*flow.shape[1:3], flow.device) + flow).movedim(-1, 1)
-    ends = flow.new_empty(len(flow), 2, *flow.shape[1:3])
-    for field, (u, v) in zip(flow.numpy(), ends.numpy()):
-        cv2.split(field, [u, v])
-        u += np.arange(u.shape[1], dtype=np.float32)
-        v += np.arange(len(v), dtype=np.float32)[:, None]
-    return ends
+        ends = (pixel_grid(*flow.shape[1:3], flow.device) + flow).movedim(-1, 1)
+        return [sample(stack, np.asarray(indices), ends) for stack in images]
+
+    results = [stack.new_empty(*flow.shape[:3], stack.shape[-1]) for stack in images]
+    for n, t in enumerate(indices):
+        ends = FlowEnds(flow[n].numpy())
+        for stack, result in zip(images, results):
+            ends.read(stack[t].numpy(), result[n].numpy())
+    return results
 
 
 def warp_by_homographies(
@@ -101,7 +111,7 @@ def warp_by_homographies(
     result = images.new_empty(*indices.shape, *images.shape[1:])
     flags = cv2.INTER_LINEAR | cv2.WARP_INVERSE_MAP
     source = images.numpy()
-    matrices = homographies.numpy()
+    matrices = _INDEX_FROM_UV @ homographies.numpy() @ np.linalg.inv(_INDEX_FROM_UV)
     out = result.numpy()
     for n, t in np.ndenumerate(indices):
         cv2.warpPerspective(source[t], matrices[n], size[::-1], out[n], flags, cv2.BORDER_REPLICATE)
@@ -199,7 +209,7 @@ def gray(rgb: UInt8[Tensor, "*batch h w 3"]) -> Float32[Tensor, "*batch h w"]:
 
 def length(vectors: Float32[Tensor, "*batch h w 2"]) -> Float32[Tensor, "*batch h w"]:
     if not _has_opencv(vectors.device):
-        return warp.length(vectors)
+        return camera.length(vectors)
     return torch.from_numpy(cv2.magnitude(*cv2.split(vectors.flatten(0, -3).numpy()))).view(vectors.shape[:-1])
 
 

@@ -1,43 +1,124 @@
-"""Follows single flow fields on the CPU: samples images along them, and chains them.
+"""Follows single flow fields on the CPU: samples images along them, chains them, and moves points by them.
 
-Coordinates are array indices, as OpenCV reads them: the first pixel's center is at 0. Importing this module loads no
-torch, so the workers that cut videos can use it.
+Importing this module loads no torch, so the workers that cut videos can use it.
 """
+
+from collections.abc import Sequence
+from typing import Protocol
 
 import cv2
 import numpy as np
-from jaxtyping import Float32, Num
+from jaxtyping import Float, Float32, Num
+
+from .. import camera
+from .round_trip import RoundTrip
 
 Field = Float32[np.ndarray, "H W 2"]
+Coordinates = tuple[Float32[np.ndarray, "_ _"], Float32[np.ndarray, "_ _"]]
+"""Pixel coordinates: an array of u, and one of v."""
+Trust = Float32[np.ndarray, "_ _"]
+"""The forward-backward consistency of flow along a whole track, from 0 to 1. It is 0 outside the frame."""
 
+MIN_TRUST = 1e-3
+"""The weight of a track with inconsistent flow. It is above 0, so that such a track is used where there is no other."""
 MAX_REMAP_WIDTH = 30_000
 """The number of coordinates per row passed to `cv2.remap`, which needs fewer than 32,767."""
 
 
+class Steps(Protocol):
+    """The flow between adjacent frames of a clip, as its label `Flow` holds it."""
+
+    @property
+    def forward(self) -> Float32[np.ndarray, "P H W 2"]: ...
+
+    @property
+    def backward(self) -> Float32[np.ndarray, "P H W 2"]: ...
+
+
+def pixel_grid(size: Sequence[int]) -> Coordinates:
+    """Returns the coordinates of all pixel centers."""
+    v, u = np.indices(size[:2], np.float32) + camera.CENTER
+    return u, v
+
+
 def read(
     image: Num[np.ndarray, "H W *C"],
-    u: Float32[np.ndarray, "n m"],
-    v: Float32[np.ndarray, "n m"],
+    u: Float[np.ndarray, "n m"],
+    v: Float[np.ndarray, "n m"],
     interpolation: int = cv2.INTER_LINEAR,
+    out: np.ndarray | None = None,
 ) -> Num[np.ndarray, "..."]:
-    """Samples an image at any number of coordinates (origin at the first pixel's center), replicating the border."""
-    if u.shape[1] <= MAX_REMAP_WIDTH:
-        return cv2.remap(image, u, v, interpolation, borderMode=cv2.BORDER_REPLICATE)
+    """Samples an image at any number of coordinates, with the border replicated."""
+    columns, rows = (np.asarray(coordinate - camera.CENTER, np.float32) for coordinate in (u, v))
+    return _remap(image, columns, rows, interpolation, out)
 
-    # OpenCV limits the width of the coordinate maps.
-    starts = range(0, u.shape[1], MAX_REMAP_WIDTH)
-    return np.concatenate(
-        [read(image, u[:, s : s + MAX_REMAP_WIDTH], v[:, s : s + MAX_REMAP_WIDTH], interpolation) for s in starts],
-        axis=1,
-    )
+
+def nearest_values(image: np.ndarray, at: Coordinates) -> np.ndarray:
+    """Samples an image at these coordinates by the nearest pixel."""
+    return read(image, *at, cv2.INTER_NEAREST)
+
+
+class FlowEnds:
+    """The positions at which the flow of each pixel ends, for sampling several images there."""
+
+    def __init__(self, flow: Field) -> None:
+        self._columns, self._rows = (np.asarray(plane) for plane in cv2.split(flow))
+        self._columns += np.arange(flow.shape[1], dtype=np.float32)
+        self._rows += np.arange(flow.shape[0], dtype=np.float32)[:, None]
+
+    def read(self, image: Num[np.ndarray, "H W *C"], out: np.ndarray | None = None) -> Num[np.ndarray, "..."]:
+        return _remap(image, self._columns, self._rows, cv2.INTER_LINEAR, out)
 
 
 def read_along(image: Num[np.ndarray, "H W *C"], flow: Field) -> Num[np.ndarray, "H W *C"]:
     """Samples an image where the flow of each pixel ends."""
-    v, u = (np.arange(side, dtype=np.float32) for side in flow.shape[:2])
-    return read(image, u + flow[..., 0], v[:, None] + flow[..., 1])
+    return FlowEnds(flow).read(image)
 
 
 def chain(first: Field, second: Field) -> Field:
     """Returns the flow that follows `first`, and then `second` from where that ends."""
     return first + read_along(second, first)
+
+
+def move_points(flow: Steps, t: int, sign: int, at: Coordinates) -> Coordinates:
+    """Moves the points `at` along the flow from frame `t` to frame `t + sign`."""
+    step = read(_field(flow, t, sign), *at)
+    return at[0] + step[..., 0], at[1] + step[..., 1]
+
+
+def track_points(flow: Steps, t: int, sign: int, at: Coordinates) -> tuple[Coordinates, Trust]:
+    """Moves the points `at` along the flow from frame `t` to frame `t + sign`, and says how far to trust that."""
+    step = read(_field(flow, t, sign), *at)
+    u, v = at[0] + step[..., 0], at[1] + step[..., 1]
+    trip = RoundTrip(step, read(_field(flow, t + sign, -sign), u, v))
+    return (u, v), (camera.margin(u, v, flow.forward.shape[1:3]) > 0) * trip.trust()
+
+
+def upsample_coordinates(at: Coordinates, size: Sequence[int]) -> Coordinates:
+    """Upsamples a warp, given as the (u, v) that each pixel maps to, and scales its coordinates to the new `size`."""
+    if at[0].shape == tuple(size):
+        return at
+
+    # Interpolate the displacements, and add them to the larger pixel grid.
+    large = []
+    for values, axis in zip(at, (1, 0)):
+        small_px, large_px = (
+            np.expand_dims(np.arange(s[axis], dtype=np.float32) + camera.CENTER, 1 - axis) for s in (values.shape, size)
+        )
+        large.append(cv2.resize((values - small_px) * (large_px.size / small_px.size), (size[1], size[0])) + large_px)
+    return large[0], large[1]
+
+
+def _field(flow: Steps, t: int, sign: int) -> Field:
+    return flow.forward[t] if sign > 0 else flow.backward[t - 1]
+
+
+def _remap(
+    image: np.ndarray, columns: np.ndarray, rows: np.ndarray, interpolation: int, out: np.ndarray | None = None
+) -> np.ndarray:
+    """Samples an image at fractional array indices, which are OpenCV's coordinates."""
+    if columns.shape[1] <= MAX_REMAP_WIDTH:
+        return cv2.remap(image, columns, rows, interpolation, out, cv2.BORDER_REPLICATE)
+
+    parts = [np.s_[:, start : start + MAX_REMAP_WIDTH] for start in range(0, columns.shape[1], MAX_REMAP_WIDTH)]
+    return np.concatenate([_remap(image, columns[part], rows[part], interpolation) for part in parts], 1, out)

@@ -1,7 +1,4 @@
-"""Samples images where flow ends, and checks forward flow against backward flow.
-
-Convention: the origin is the image's top left corner, so pixel (i, j) is sampled exactly at (i + 0.5, j + 0.5).
-"""
+"""Samples batches of images with gradients, for example where flow ends."""
 
 import math
 from typing import Literal
@@ -12,9 +9,7 @@ from jaxtyping import Bool, Float
 from torch import Tensor
 
 from .. import camera
-
-CYCLE_TOLERANCE_PX = math.sqrt(0.5)
-"""The forward-backward error that is always tolerated, because interpolation alone may cause it."""
+from .round_trip import RoundTrip
 
 
 def sample(
@@ -47,8 +42,7 @@ def sample(
 
 def in_bounds(uv: Float[Tensor, "*points 2"], height: int, width: int) -> Bool[Tensor, "*points"]:
     """Marks the positions inside the image, including its border. NaN counts as outside."""
-    u, v = uv.unbind(-1)
-    return (u >= 0) & (u <= width) & (v >= 0) & (v <= height)
+    return camera.margin(*uv.unbind(-1), (height, width)) >= 0
 
 
 def targets(flow: Float[Tensor, "*batch H W 2"]) -> Float[Tensor, "*batch H W 2"]:
@@ -56,45 +50,13 @@ def targets(flow: Float[Tensor, "*batch H W 2"]) -> Float[Tensor, "*batch H W 2"
     return camera.pixel_centers(flow.shape[-3], flow.shape[-2], like=flow) + flow
 
 
-def cycle_error(forward: Float[Tensor, "P H W 2"], backward: Float[Tensor, "P H W 2"]) -> Float[Tensor, "P H W"]:
-    """Returns the forward-backward error |F(x) + B(x + F(x))| in pixels; inf where F leaves the image."""
-    return cycle(forward, backward, camera.pixel_centers(*forward.shape[1:3], like=forward))[0]
+def round_trip(
+    forward: Float[Tensor, "*points 2"], backward: Float[Tensor, "*batch H W 2"], uv: Tensor | None = None
+) -> RoundTrip[Tensor]:
+    """Follows flow, which is given at all pixels or at the positions `uv`, and samples the backward flow at its ends.
 
-
-def cycle_ok(forward: Float[Tensor, "P H W 2"], backward: Float[Tensor, "P H W 2"]) -> Bool[Tensor, "P H W"]:
-    """Marks the pixels whose flow passes the forward-backward consistency check of `cycle`."""
-    return cycle(forward, backward, camera.pixel_centers(*forward.shape[1:3], like=forward))[1]
-
-
-def cycle(
-    forward: Float[Tensor, "P *points 2"], backward: Float[Tensor, "P H W 2"], uv: Float[Tensor, "*points 2"]
-) -> tuple[Float[Tensor, " P *points"], Bool[Tensor, " P *points"]]:
-    """Runs the forward-backward consistency check on forward flow that is given at the pixel positions `uv`.
-
-    Returns the error in pixels (inf where the flow leaves the image), and a mask of the flow that `is_consistent`.
+    Flow that leaves the image has an infinite error.
     """
-    ends = uv + forward
-    back = sample(backward, ends)
-    is_inside = in_bounds(ends, *backward.shape[1:3])
-    return torch.where(is_inside, _squared(forward + back), torch.inf).sqrt(), is_inside & is_consistent(forward, back)
-
-
-def is_consistent(forward: Float[Tensor, "*points 2"], back: Float[Tensor, "*points 2"]) -> Bool[Tensor, "*points"]:
-    """Tests flow vectors F against the backward flow B at their ends: |F + B|² < 0.01 (|F|² + |B|²) + 0.5.
-
-    The constant allows for interpolation, and the other term for errors that grow with the flow (Sundaram, Brox and
-    Keutzer 2010).
-    """
-    return _squared(forward + back) < 0.01 * (_squared(forward) + _squared(back)) + CYCLE_TOLERANCE_PX**2
-
-
-def length(vectors: Float[Tensor, "*any 2"]) -> Float[Tensor, "*any"]:
-    """Returns the vectors' lengths. `norm` over a dimension of size two takes four times as long."""
-    u, v = vectors.unbind(-1)
-    return torch.addcmul(u * u, v, v).sqrt()
-
-
-def _squared(vectors: Float[Tensor, "*points 2"]) -> Float[Tensor, "*points"]:
-    """Computes the squared lengths of 2-D vectors, several times faster than a sum over the last dimension."""
-    u, v = vectors.unbind(-1)
-    return u * u + v * v
+    ends = targets(forward) if uv is None else uv + forward
+    is_inside = in_bounds(ends, *backward.shape[-3:-1])
+    return RoundTrip(forward, sample(backward, ends).where(is_inside[..., None], torch.inf))

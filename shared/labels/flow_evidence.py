@@ -50,8 +50,8 @@ def weigh(
     weight = np.empty(flow.shape[:3], np.float32)
     for t in range(len(flow)):  # one pair stays in the CPU's cache
         vectors = on_grid(flow[t])
-        back = torch.from_numpy(np.require(opposite[t : t + 1], requirements=["C", "W"]))
-        error = warp.cycle(vectors[None], back, uv)[0][0]
+        back = torch.from_numpy(np.require(opposite[t], requirements=["C", "W"]))
+        error = warp.round_trip(vectors, back, uv).error_px
         leaves_image = error.isinf()
         on_points = torch.where(leaves_image, UNTESTED, _weigh_error(error / tolerance_px))
 

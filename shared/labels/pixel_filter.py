@@ -163,7 +163,7 @@ def with_reliable_flow(
 
         from ..geometry import warp
 
-        error = warp.cycle_error(torch.tensor(flow.forward), torch.tensor(flow.backward))
+        error = warp.round_trip(torch.tensor(flow.forward), torch.tensor(flow.backward)).error_px
         valid = valid & (error * _reference_scale(valid.shape) <= options.cycle_px).numpy()
     if options.uncertainty is not None and flow.uncertainty is not None:
         valid = valid & (flow.uncertainty <= options.uncertainty)

@@ -271,7 +271,7 @@ class LabelWeights:
         from ..geometry import warp
 
         backward = flow.backward * self._is_scene[KEY_STRIDE::KEY_STRIDE, ..., None]
-        is_consistent = warp.cycle_ok(torch.tensor(flow.forward), torch.tensor(backward)).numpy()
+        is_consistent = warp.round_trip(torch.tensor(flow.forward), torch.tensor(backward)).is_consistent().numpy()
         return self.dynamic(KEY_STRIDE)[:-1] * is_consistent
 
     def geometry(self) -> Weight:

@@ -13,6 +13,7 @@ from typing import Any
 import numpy as np
 from jaxtyping import UInt8
 
+from ..geometry.round_trip import RoundTrip
 from . import transitions
 
 Gray = UInt8[np.ndarray, "H W"]
@@ -124,7 +125,7 @@ def show_same_scene(first_gray: Gray, second_gray: Gray) -> bool:
     ends = columns + forward[..., 0], rows + forward[..., 1]
 
     way_back = cv2.remap(backward, *ends, cv2.INTER_LINEAR)
-    is_matched = np.linalg.norm(forward + way_back, axis=-1) < 1
+    is_matched = RoundTrip(forward, way_back).error_px < 1
     warped = cv2.remap(second, *ends, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)
     covariance = np.mean((first - first.mean()) * (warped - warped.mean()))
     return bool(is_matched.mean() > _MIN_MATCHED and covariance > _MIN_CORRELATION * first.std() * warped.std())

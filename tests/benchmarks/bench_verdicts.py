@@ -248,7 +248,7 @@ def at_wrong_distance(clip: AnnotatedClip, rng: np.random.Generator) -> Annotate
     z = np.where(dynamic, clip.depth.z * factors, clip.depth.z).astype(np.float32)
     clip = clip.with_(depth=replace(clip.depth, z=z))
     scene_flow = camera.transform(poses[1:, None, None], end).float().numpy() - clip.pointmap()[:-1]
-    valid = ~dynamic[:-1] | warp.cycle_ok(forward, backward).numpy()
+    valid = ~dynamic[:-1] | warp.round_trip(forward, backward).is_consistent().numpy()
     return clip.with_(
         motion=replace(clip.motion, scene_flow=scene_flow * dynamic[:-1, ..., None], scene_flow_valid=valid)
     )

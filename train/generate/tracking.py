@@ -6,6 +6,7 @@ from torch import Tensor
 
 from ...shared import camera
 from ...shared.geometry import warp
+from ...shared.geometry.round_trip import RoundTrip
 
 SAME_SURFACE_PX = 1.0
 """Flow vectors that differ by less than this belong to one surface."""
@@ -74,7 +75,7 @@ def track(
     for flow, inverse in zip(flows, inverses):
         step = torch.where(is_visible[..., None], _flow_at(flow, uv), step)
         uv = uv + step
-        is_consistent = _is_short(step + _flow_at(inverse, uv), SAME_SURFACE_PX)
+        is_consistent = RoundTrip(step, _flow_at(inverse, uv)).error_px < SAME_SURFACE_PX
         is_visible &= is_consistent & warp.in_bounds(uv, height, width)
     return uv, is_visible
 

@@ -11,11 +11,11 @@ from jaxtyping import Bool, Float, Float32, Float64
 from torch import Tensor
 
 from ....shared import camera
+from ....shared.camera import length
 from ....shared.clip import Cameras
+from ....shared.geometry import stacks
 from ....shared.geometry.solver import cauchy_weight
 from ....shared.geometry.views import Reprojection, relative_poses
-from ....shared.geometry.warp import length
-from ...flow import warping
 from ...flow.pairs import PairFlows, certainty
 from . import keyframes
 from .bundle import CONFIDENT, MAX_INVERSE_DEPTH, NEAR_Z, dot, noise_px
@@ -122,7 +122,7 @@ def find_outliers(pairs: PairFlows, cameras: Cameras, z: Float32[np.ndarray, "T 
     intrinsics = camera.resized(cameras.intrinsics, z.shape[1:], pairs.size)
     grid, points = keyframes.point_grid(pairs.size, max(pairs.size) // 2)
     masks = []
-    for t, depth in enumerate(warping.resized(z, grid, cv2.INTER_NEAREST_EXACT)):
+    for t, depth in enumerate(stacks.resized(z, grid, cv2.INTER_NEAREST_EXACT)):
         observations = _collect_observations(pairs, cameras.world_from_cam, intrinsics, t, points, with_keyframes=False)
         d = torch.from_numpy((depth > 0) / depth.clip(min=1e-6)).flatten()
         masks.append(_evaluate_depth(observations, d, grid, min_views=1).is_outlier & (depth > 0))

@@ -15,6 +15,7 @@ from jaxtyping import Bool, Float32, Float64, Int64
 from ....shared import camera
 from ....shared.clip import AnnotatedClip, Cameras
 from ....shared.geometry import poses
+from ....shared.geometry.round_trip import RoundTrip
 
 DepthMaps = Float32[np.ndarray, "T H W"]
 _GRID_SIDE = 10
@@ -109,7 +110,7 @@ def _track_corners(clip: AnnotatedClip, cameras: Cameras, route: Sequence[int], 
             previous = moved
             moved, is_found, _ = cv2.calcOpticalFlowPyrLK(before, after, previous, previous.copy())
             returned, is_found_again, _ = cv2.calcOpticalFlowPyrLK(after, before, moved, moved.copy())
-            round_trip_px = np.linalg.norm(returned - previous, axis=-1).ravel()
+            round_trip_px = RoundTrip(moved - previous, returned - moved).error_px.ravel()
             is_reliable &= (is_found.ravel() > 0) & (is_found_again.ravel() > 0) & (round_trip_px < _MAX_ROUND_TRIP_PX)
         start, end = (uv.reshape(-1, 2)[is_reliable].astype(np.float64) for uv in (corners, moved))
 

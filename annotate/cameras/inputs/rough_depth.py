@@ -5,11 +5,10 @@ import numpy as np
 from jaxtyping import Float32
 
 from ....shared.clip import RawDepth
-from ....shared.geometry.flow import read
+from ....shared.geometry import stacks
+from ....shared.geometry.flow import MIN_TRUST, read
 from ....shared.geometry.solver import weighted_median
-from ...flow import warping
 from ...flow.grid import FlowGrid
-from ...flow.warping import MIN_TRUST
 
 
 def inverse_depth(raw: RawDepth, flow: FlowGrid, size: tuple[int, int]) -> Float32[np.ndarray, "T h w"]:
@@ -18,7 +17,7 @@ def inverse_depth(raw: RawDepth, flow: FlowGrid, size: tuple[int, int]) -> Float
     The result is scaled to a median of 1, and is 0 where the depth is unknown.
     """
     frames = list(range(len(raw.z))) if raw.frames is None else list(raw.frames)
-    z = warping.resized(raw.z, size, cv2.INTER_NEAREST_EXACT)[frames]
+    z = stacks.resized(raw.z, size, cv2.INTER_NEAREST_EXACT)[frames]
     if raw.inverse:
         z = guess_depth(z)
     inverse = np.nan_to_num(np.exp(-_interpolate_log_depth(to_log(z), frames, flow.reduced(size))))

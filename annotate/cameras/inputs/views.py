@@ -10,8 +10,8 @@ from jaxtyping import Bool, Float, Float32, Int64, Shaped
 from torch import Tensor
 
 from ....shared.clip import AnnotatedClip
+from ....shared.geometry import stacks
 from ...annotator import FlowModel
-from ...flow import warping
 from ...flow.pairs import PairFlows
 from ...flow.workspace import Workspace
 from ..geometry import keyframes, residuals
@@ -74,7 +74,7 @@ class Views:
         for masks, mask_weight in ((movable, MOVABLE_WEIGHT), (clip.overlay, 0.0)):
             if masks is not None and masks.any():
                 grown = np.stack(
-                    [cv2.dilate(mask.view(np.uint8), kernel) for mask in warping.resized_mask(masks, pairs.size)]
+                    [cv2.dilate(mask.view(np.uint8), kernel) for mask in stacks.resized_mask(masks, pairs.size)]
                 )
                 weight = np.where(grown, np.float32(mask_weight), np.float32(1) if weight is None else weight)
 
@@ -82,13 +82,13 @@ class Views:
         prior = None
         if raw is not None and raw.valid.any() and clip.flow is not None:
             prior = rough_depth.inverse_depth(
-                raw, workspace.follow(clip.flow).reduced(), warping.size_within(pairs.size, (2 * FINE) ** 2)
+                raw, workspace.follow(clip.flow).reduced(), stacks.size_within(pairs.size, (2 * FINE) ** 2)
             )
         return cls(pairs=pairs, weight=weight, prior=prior, reads_columns=reads_columns(clip), device=device)
 
     def without(self, region: Shaped[np.ndarray, "T rows columns"]) -> "Views":
         """Returns a copy with no weight on a region of each frame. The region's masks may be soft, and of any size."""
-        kept = warping.resized(1 - region.astype(np.float32), self.pairs.size, cv2.INTER_NEAREST_EXACT)
+        kept = stacks.resized(1 - region.astype(np.float32), self.pairs.size, cv2.INTER_NEAREST_EXACT)
         return replace(self, weight=kept if self.weight is None else self.weight * kept)
 
     def find_readout(self, world_from_cam: Float[np.ndarray, "T 4 4"], state: State, settings: SolverSettings) -> float:

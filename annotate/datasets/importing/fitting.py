@@ -82,11 +82,10 @@ class LabelResizer(Resize):
         return np.clip(u, 0, width - 1e-6), np.clip(v, 0, height - 1e-6)
 
     def _bilinear(self, values: np.ndarray) -> np.ndarray:
-        import cv2
+        from ....shared.geometry.flow import read  # it imports OpenCV, which a recipe does not need
 
-        u, v = (np.float32(coordinate - 0.5) for coordinate in self.source_coordinates())
-        map_u, map_v = np.meshgrid(u, v)
-        return cv2.remap(values, map_u, map_v, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)
+        u, v = np.meshgrid(*self.source_coordinates())
+        return read(values, u, v)
 
     def _find_smooth_pixels(self, z: Float32[np.ndarray, "H W"]) -> Bool[np.ndarray, "h w"]:
         """Marks the output pixels whose four source pixels have similar depth, so that interpolating them is safe."""

@@ -12,6 +12,7 @@ from torch import Tensor
 from ....shared import camera
 from ....shared.clip import KEY_STRIDE, AnnotatedClip, Flow
 from ....shared.geometry import warp
+from ....shared.geometry.round_trip import RoundTrip
 from ..dataset import Field
 
 UNKNOWN_FLOW_PX = 8.0
@@ -240,7 +241,7 @@ def _chain_steps(
         valid = valid & smooth & warp.in_bounds(ends, *valid.shape)
         if reverse_image is not None:
             reverse_step, has_reverse = _sample(reverse_image, ends)
-            valid &= ~has_reverse | warp.is_consistent(step, reverse_step)
+            valid &= ~has_reverse | RoundTrip(step, reverse_step).is_consistent()
         uv = torch.where(valid[..., None], ends, centers)
 
     values = torch.where(valid[..., None], uv - centers, 0.0)

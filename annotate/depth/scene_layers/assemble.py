@@ -8,10 +8,11 @@ import numpy as np
 from jaxtyping import Bool, Float32
 
 from ....shared.clip import AnnotatedClip
+from ....shared.geometry import stacks
+from ....shared.geometry.flow import nearest_values
 from ....shared.geometry.nearest import nearest
 from ...cameras.geometry.triangulate import Triangulation
 from ...cameras.inputs.rough_depth import to_log
-from ...flow import warping
 from ...flow.grid import FlowGrid
 from ...flow.workspace import Workspace
 from .. import scores as depth_scores
@@ -58,7 +59,7 @@ def assemble_depth(
     scene = np.stack([_extract_static_scene(frame, ids[t] > 0, empty[t], blur) for frame, t in zip(log_z, frames)])
 
     # Correct and fuse the static scene on a coarse grid.
-    coarse = warping.resized(scene, grid, cv2.INTER_NEAREST_EXACT)
+    coarse = stacks.resized(scene, grid, cv2.INTER_NEAREST_EXACT)
     corrected = correction.correct_by_triangulation(
         coarse, frames, triangulation, views.resize((2 * grid[0], 2 * grid[1]))
     )
@@ -82,7 +83,7 @@ def assemble_depth(
         z[t] = np.fmax(np.exp(z[t]), 0) * ~empty[t]
 
     sigma = _propagate_sigma(np.maximum(corrected.sigma, contradiction), frames, workspace.follow(clip.flow))
-    sigma[warping.resized_mask(ids, grid) > 0] = correction.NETWORK_SIGMA
+    sigma[stacks.resized_mask(ids, grid) > 0] = correction.NETWORK_SIGMA
     return AssembledDepth(z=z, sigma=sigma, log_unit=-float(np.median(corrected.scales)), scores=scores)
 
 
@@ -144,5 +145,5 @@ def _propagate_sigma(
 
     size = sigma.shape[1], sigma.shape[2]
     for t, sides in grid.reduced().reduced(size).from_both_sides(frames, size):
-        spread[t] = sum(share * warping.nearest_values(spread[key], at) for key, share, at, _ in sides)
+        spread[t] = sum(share * nearest_values(spread[key], at) for key, share, at, _ in sides)
     return spread

@@ -16,9 +16,9 @@ from scipy import ndimage
 
 from ....shared import camera
 from ....shared.clip import AnnotatedClip, Motion
+from ....shared.geometry import stacks
 from ....shared.geometry.nearest import nearest
 from ....shared.geometry.solver import cauchy_weight
-from ...flow import warping
 from ...instances.classes import DEFORMABLE
 from ..views import Map
 from . import distance, trust
@@ -234,7 +234,7 @@ def _average_nearby_correction(evidence: DepthEvidence, k: int, log_z: float, bo
     """
     gains = evidence.gains[k] - evidence.scales[k]
     size = evidence.network.shape[1:]
-    (network,) = warping.resized(evidence.network[k : k + 1], gains.shape, cv2.INTER_NEAREST_EXACT)
+    (network,) = stacks.resized(evidence.network[k : k + 1], gains.shape, cv2.INTER_NEAREST_EXACT)
 
     reach = max(side.stop - side.start for side in box) // 2 + 16
     step = size[0] / len(gains)

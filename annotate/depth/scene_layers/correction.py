@@ -16,10 +16,9 @@ import torch
 from jaxtyping import Float32, Int
 from torch import Tensor
 
-from ....shared.geometry import filters
+from ....shared.geometry import filters, stacks
 from ....shared.geometry.solver import cauchy_weight, weighted_median
 from ...cameras.geometry.triangulate import ERROR_SHARE, Triangulation
-from ...flow import warping
 from ..views import PosedFrames
 from . import static
 
@@ -104,7 +103,7 @@ def find_usable_precision(log_z: static.Maps, triangulation: Triangulation, view
     Outliers, regions without texture, and points where `log_z` is NaN get 0.
     """
     grays = (cv2.cvtColor(views.rgb[t], cv2.COLOR_RGB2GRAY).astype(np.float32) for t in triangulation.frames)
-    texture = warping.resized(np.stack([cv2.cornerMinEigenVal(gray, 3) for gray in grays]), log_z.shape[1:])
+    texture = stacks.resized(np.stack([cv2.cornerMinEigenVal(gray, 3) for gray in grays]), log_z.shape[1:])
     is_usable = np.isfinite(log_z) & ~triangulation.is_outlier & (texture > MIN_TEXTURE)
 
     # Neighboring points share their flow errors, so they are less precise than triangulation reports.

@@ -10,11 +10,11 @@ from collections.abc import Mapping
 import numpy as np
 from jaxtyping import Float32, Int32
 
+from ....shared import camera
 from ....shared.clip import AnnotatedClip, Flow
-from ....shared.geometry.flow import read
+from ....shared.geometry.flow import nearest_values, read
 from ....shared.geometry.nearest import box_of, nearest
 from ....shared.geometry.solver import cauchy_weight
-from ...flow import warping
 
 OUTLIER_SIGMAS = 8.0
 """The Cauchy scale, in standard deviations, beyond which a propagated shape is dropped as that of another part."""
@@ -101,15 +101,16 @@ def _warp_estimate(previous: Estimate, ids: Int32[np.ndarray, "T H W"], flow: Fl
 
     rows, columns = np.nonzero(is_body)
     step = (flow.backward[t - 1] if sign > 0 else flow.forward[t])[box]
-    u = columns.astype(np.float32) + (step[..., 0][is_body] + 1)
-    v = rows.astype(np.float32) + (step[..., 1][is_body] + 1)
+    first_center = 1 + camera.CENTER  # of the box, in the padded image
+    u = columns.astype(np.float32) + (step[..., 0][is_body] + first_center)
+    v = rows.astype(np.float32) + (step[..., 1][is_body] + first_center)
     at = u[None], v[None]
 
     was_body = previous_ids > 0
     # Warp one channel at a time, because masks index a single-channel image several times as fast.
     channels = previous[:, 0] * previous[:, 1], previous[:, 1], np.ones_like(previous[:, 1])
     total, precision, cover = (read(_to_image(values, was_body), *at)[0] for values in channels)
-    stays = warping.nearest_values(previous_ids, at)[0] == current_ids[is_body]
+    stays = nearest_values(previous_ids, at)[0] == current_ids[is_body]
     warped = np.stack((total / (precision + 1e-9), precision / (cover + 1e-9) * stays), -1)
 
     # A pixel whose flow leaves its object copies the nearest successfully warped pixel, if that is on the same object.

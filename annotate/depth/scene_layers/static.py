@@ -14,10 +14,10 @@ import torch
 from jaxtyping import Bool, Float32
 from torch import Tensor
 
-from ....shared.geometry import filters
+from ....shared.geometry import filters, stacks
 from ....shared.geometry.nearest import nearest
 from ...cameras.geometry.keyframes import pick_evenly
-from ...flow import photometric, warping
+from ...flow import photometric
 from ..views import Map, PosedFrames, resize_depth
 from .trust import MAX_FLICKER, estimate_noise_sigma
 
@@ -125,12 +125,12 @@ def propagate_depth(
     are filled from other maps, and finally from the nearest known pixel.
     """
     size = views.size
-    small = warping.shrink_by_integer(views.size, NUM_PIXELS)
+    small = stacks.shrink_by_integer(views.size, NUM_PIXELS)
     # What is warped depends on the holes that the last warp has left, so a GPU would be waited for in every frame.
     views = replace(views.resize(small), frames=views.frames.on_cpu())
     reduced = np.stack([resize_depth(depth_map, small) for depth_map in log_z])
 
-    for t, needs_depth in enumerate(warping.resized_mask(wanted, small)):
+    for t, needs_depth in enumerate(stacks.resized_mask(wanted, small)):
         after = int(np.searchsorted(frames, t))
         has_own_map = t in frames
         if has_own_map:

@@ -9,8 +9,8 @@ from jaxtyping import Bool, Float32, Float64, Int32
 
 from ....shared import camera
 from ....shared.clip import AnnotatedClip
+from ....shared.geometry.flow import Coordinates, nearest_values, track_points
 from ....shared.geometry.solver import cauchy_weight
-from ...flow import warping
 from .trust import sample_pixels
 
 MARGIN = 0.2
@@ -49,16 +49,16 @@ def measure_distance_change(
     start = _sample_interior(mask)
     is_cut = np.count_nonzero(mask[2:-2, 2:-2]) < np.count_nonzero(mask)
 
-    end, trust = warping.track_points(clip.flow, t, 1, start)
-    is_followed = (trust > 0.5) & (warping.nearest_values(ids[t + 1], end) == object_id)
+    end, trust = track_points(clip.flow, t, 1, start)
+    is_followed = (trust > 0.5) & (nearest_values(ids[t + 1], end) == object_id)
     if is_followed.sum() < INDEPENDENT_POINTS:
         return np.nan, np.nan
 
     before, after = (
-        camera.rays(np.stack(at, -1)[is_followed].astype(float) + camera.CENTER, intrinsics)
+        camera.rays(np.stack(at, -1)[is_followed].astype(float), intrinsics)
         for at, intrinsics in zip((start, end), clip.cameras.intrinsics[t:])
     )
-    log_z = warping.nearest_values(shape, start)[is_followed]
+    log_z = nearest_values(shape, start)[is_followed]
     moved, sigma = _fit_rigid_motion(
         before * np.exp(log_z)[:, None], after[:, :2], float(clip.cameras.intrinsics[t, 0])
     )
@@ -66,7 +66,7 @@ def measure_distance_change(
     return step, float(np.hypot(sigma, is_cut * RELIEF_BIAS * step * log_z.std()))
 
 
-def _sample_interior(mask: Bool[np.ndarray, "H W"]) -> warping.Coordinates:
+def _sample_interior(mask: Bool[np.ndarray, "H W"]) -> Coordinates:
     """Samples pixel coordinates within a mask, away from its boundary."""
     left, top, width, height = cv2.boundingRect(mask.view(np.uint8))
     padded = np.pad(mask[top : top + height, left : left + width], 1)

@@ -12,8 +12,7 @@ from jaxtyping import Bool, Float32, Int32
 
 from ....shared import camera
 from ....shared.clip import AnnotatedClip
-from ....shared.geometry.flow import read
-from ...flow import warping
+from ....shared.geometry.flow import Coordinates, move_points, nearest_values, read
 
 EDGE_STEP = 0.1
 """The change of ln z between nearby pixels above which they lie across a depth edge."""
@@ -48,11 +47,11 @@ def estimate_noise_sigma(errors: np.ndarray) -> float:
     return max(float(np.quantile(np.abs(errors), 1 / 3)) / 0.43, MIN_FLICKER)
 
 
-def sample_pixels(mask: Bool[np.ndarray, "h w"]) -> warping.Coordinates:
+def sample_pixels(mask: Bool[np.ndarray, "h w"]) -> Coordinates:
     """Returns the coordinates (u, v) of up to `NUM_POINTS` evenly spaced pixels of a mask, each of shape (1, N)."""
     index = np.flatnonzero(mask)
     rows, columns = np.divmod(index[None, :: len(index) // NUM_POINTS + 1], mask.shape[1])
-    return columns.astype(np.float32), rows.astype(np.float32)
+    return columns.astype(np.float32) + camera.CENTER, rows.astype(np.float32) + camera.CENTER
 
 
 def measure_blur(log_z: Float32[np.ndarray, "K H W"], ids: Int32[np.ndarray, "K H W"]) -> float:
@@ -112,14 +111,14 @@ def _track_depth_noise(
         return
 
     at = sample_pixels(np.isfinite(log_z[0]))
-    point_ids = warping.nearest_values(ids[frames[0]], at)
+    point_ids = nearest_values(ids[frames[0]], at)
     points = []
     poses = clip.cameras.world_from_cam
     for t, depth_map in zip(frames, log_z):
         if t != frames[0]:
-            at = warping.move_points(clip.flow, t - 1, 1, at)
-        z = np.where(warping.nearest_values(ids[t], at) == point_ids, np.exp(read(depth_map, *at)), np.nan)
-        rays = camera.rays(np.stack(at, -1).astype(float) + camera.CENTER, clip.cameras.intrinsics[t])
+            at = move_points(clip.flow, t - 1, 1, at)
+        z = np.where(nearest_values(ids[t], at) == point_ids, np.exp(read(depth_map, *at)), np.nan)
+        rays = camera.rays(np.stack(at, -1).astype(float), clip.cameras.intrinsics[t])
         points.append(camera.transform(poses[t], rays * z[..., None]))
 
     # The fifth divided difference passes white noise, and little even of a limb that swings in five frames.

@@ -9,10 +9,10 @@ from jaxtyping import Float32
 
 from ....shared import camera
 from ....shared.clip import AnnotatedClip
+from ....shared.geometry import stacks
 from ....shared.geometry.flow import read_along
 from ...cameras.geometry.keyframes import pick_evenly
 from ...fixed.masks import apply_morphology
-from ...flow import warping
 from .parallax import NOISE_PX, Prediction
 from .spans import Map, Mask, Masks, Span, Vectors, length
 
@@ -100,7 +100,7 @@ def _triangulate_scene(source: Prediction, poses: np.ndarray, intrinsics: np.nda
     is_sampled[::POINT_SPACING_PX, ::POINT_SPACING_PX] = True
     is_usable &= is_sampled
 
-    rays = camera.rays(span.pixels[is_usable] + camera.CENTER, intrinsics[span.first])
+    rays = camera.rays(span.pixels[is_usable], intrinsics[span.first])
     p_cam = rays / span.inverse_depth[is_usable, None]
     return p_cam @ poses[span.first, :3, :3].T + poses[span.first, :3, 3]
 
@@ -125,7 +125,7 @@ def _render_points(p_cam: Points, intrinsics: np.ndarray, min_inverse_depth: Map
 
 def _measure_color_errors(clip: AnnotatedClip, span: Span, flow: Vectors) -> tuple[Map, Map]:
     """Returns how much each pixel's color changes during a span if the pixel stays, and if it moves by `flow`."""
-    first, last = warping.resized(clip.rgb[[span.first, span.last]], flow.shape[:2]).astype(np.float32)
+    first, last = stacks.resized(clip.rgb[[span.first, span.last]], flow.shape[:2]).astype(np.float32)
     if_staying, if_moving = (
         cv2.blur(cv2.cvtColor(cv2.absdiff(first, other), cv2.COLOR_RGB2GRAY), (3, 3)) + COLOR_NOISE
         for other in (last, read_along(last, flow))

@@ -9,6 +9,7 @@ import cv2
 import numpy as np
 from jaxtyping import Float32, UInt8
 
+from ....shared import camera
 from ....shared.geometry.flow import read
 from ...fixed.masks import apply_morphology, find_components
 from .spans import Map, Mask, Masks, Span, Vectors, length
@@ -78,8 +79,7 @@ def predict(span: Span, nearness: Map, is_scene: Mask, may_move: Masks) -> Predi
 
     flow = span.static_flow(inverse_depth)
     u, v = np.moveaxis(span.pixels + flow, -1, 0)
-    height, width = is_blocked.shape
-    stays_in_view = (u >= 0) & (u <= width - 1) & (v >= 0) & (v <= height - 1)
+    stays_in_view = camera.margin(u, v, is_blocked.shape) >= camera.CENTER
     stays_visible = stays_in_view & (read(is_blocked.astype(np.float32), u, v) == 0)
     return Prediction(span=span, flow=flow, is_testable=is_testable & stays_visible)
 

@@ -10,7 +10,8 @@ import torch
 from jaxtyping import Bool, Float32
 
 from ....shared.clip import AnnotatedClip, Flow
-from ...flow import warping
+from ....shared.geometry import stacks
+from ....shared.geometry.flow import pixel_grid
 from ...flow.grid import FlowGrid
 from ..neighbors import FlowTracker, NeighborFrames
 from ..verify import MIN_CONTRAST, measure_contrast
@@ -65,10 +66,10 @@ class Span:
 def divide(clip: AnnotatedClip, grid: FlowGrid) -> list[Span]:
     """Divides a clip into spans that have enough flow to measure, even if its camera is slow or its frames repeat."""
     assert clip.cameras is not None
-    size = warping.shrink_by_integer(grid.size, NUM_PIXELS)
+    size = stacks.shrink_by_integer(grid.size, NUM_PIXELS)
     flow = grid.reduced(size).flow
     tracker = FlowTracker(flow, clip.cameras, clip.shape[1:])
-    pixels = np.dstack(warping.pixel_grid(size))
+    pixels = np.dstack(pixel_grid(size))
 
     spans = []
     for first, last in _choose_ends(flow):

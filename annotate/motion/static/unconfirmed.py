@@ -5,8 +5,8 @@ import numpy as np
 from jaxtyping import Bool
 
 from ....shared.clip import AnnotatedClip, Instances
+from ....shared.geometry import stacks
 from ...cameras import flags
-from ...flow import warping
 from ...flow.grid import FlowGrid
 from ...instances.classes import LIVING
 from ..voting import Maps
@@ -45,10 +45,10 @@ def find_unconfirmed(
 
     clip_spans = spans.divide(clip, flow)
     size = clip_spans[0].is_textured.shape
-    ids = np.zeros((len(clip.rgb), *size), np.int32) if instances is None else warping.resized_mask(instances.ids, size)
-    dynamic, unknown, excluded = (warping.resized_mask(mask, size) for mask in (dynamic, unknown, excluded))
+    ids = np.zeros((len(clip.rgb), *size), np.int32) if instances is None else stacks.resized_mask(instances.ids, size)
+    dynamic, unknown, excluded = (stacks.resized_mask(mask, size) for mask in (dynamic, unknown, excluded))
     is_scene = ~excluded & ~is_living[ids]
-    nearness = warping.resized(nearness, size, cv2.INTER_NEAREST_EXACT)
+    nearness = stacks.resized(nearness, size, cv2.INTER_NEAREST_EXACT)
     may_move = dynamic | unknown
     predictions = [parallax.predict(span, nearness[span.first], is_scene[span.first], may_move) for span in clip_spans]
 
@@ -61,7 +61,7 @@ def find_unconfirmed(
             unconfirmed[prediction.span.frames] |= parallax.find_contradictions(prediction)
     elif travels:
         unconfirmed = followed.find_followed(clip, predictions, suspected=may_move & (ids == 0))
-    unconfirmed = warping.resized_mask(unconfirmed, clip.shape[1:])
+    unconfirmed = stacks.resized_mask(unconfirmed, clip.shape[1:])
     if instances is None or not is_living.any():
         return unconfirmed
 

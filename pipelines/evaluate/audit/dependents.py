@@ -6,7 +6,6 @@ import cv2
 import numpy as np
 
 from ....annotate.depth import align
-from ....annotate.flow import warping
 from ....annotate.flow.dis import Dis
 from ....annotate.flow.workspace import Workspace
 from ....annotate.labels import Inputs
@@ -16,6 +15,7 @@ from ....curate import measure
 from ....curate.frame_ranges import SEPARATOR
 from ....shared.clip import KEY_STRIDE, AnnotatedClip, Depth
 from ....shared.clip import Motion as MotionLabels
+from ....shared.geometry import stacks
 from ....shared.labels.weights import find_uncertain_sky
 from ....shared.origin import Origin
 
@@ -61,7 +61,7 @@ def _measure_confidence(clip: AnnotatedClip) -> Depth:
 
     assert depth.confidence is not None
     points = align.find_reliable_points(clip, triangulation).view(np.uint8)
-    is_tested = warping.resized(points, clip.shape[1:], cv2.INTER_NEAREST_EXACT).view(bool) & clip.motion.static()
+    is_tested = stacks.resized(points, clip.shape[1:], cv2.INTER_NEAREST_EXACT).view(bool) & clip.motion.static()
     confidence = np.where(is_tested, depth.confidence, np.minimum(depth.confidence, clip.depth.confidence))
     return replace(depth, confidence=np.where(find_uncertain_sky(clip.depth), clip.depth.confidence, confidence))
 

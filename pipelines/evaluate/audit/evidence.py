@@ -6,7 +6,7 @@ flow does.
 """
 
 from dataclasses import dataclass
-from functools import cache, cached_property, reduce
+from functools import cached_property, reduce
 
 import cv2
 import numpy as np
@@ -18,7 +18,7 @@ from ....annotate.flow.dis import Dis
 from ....shared import camera
 from ....shared.clip import AnnotatedClip
 from ....shared.geometry import warp
-from ....shared.geometry.flow import chain, read_along
+from ....shared.geometry.flow import chain, pixel_grid, read_along
 
 Flow = Float32[np.ndarray, "H W 2"]
 Map = Float32[np.ndarray, "H W"]
@@ -61,7 +61,7 @@ class FramePair:
 
     @cached_property
     def length(self) -> Map:
-        return _length(self.flow)
+        return camera.length(self.flow)
 
     @cached_property
     def residual(self) -> Map:
@@ -86,7 +86,7 @@ class FramePair:
         A pixel scores high only if `flow` differs from the optical flow measured in the two images, and also aligns
         their colors worse. Set `of_sensor` to tolerate the usual errors of depth and pose sensors.
         """
-        error = _length(flow - self.flow)
+        error = camera.length(flow - self.flow)
         if of_sensor:
             error -= SENSOR_SHARE_OF_SIDE * max(error.shape) + SENSOR_SHARE_OF_FLOW * self.length
         return (error / _tolerance(self.length)).clip(0, 1) * self._color_evidence(flow).clip(0, 1)
@@ -122,8 +122,8 @@ class FramePair:
         """Computes the flow that depth and cameras imply. Points behind the camera land far outside the frame."""
         height, width = self.flow.shape[:2]
         uv, z = geometry.reproject(self.first, self.second, np.ones((height, width), bool))
-        ends = np.where(z.numpy()[:, None] > 0, uv.numpy() - camera.CENTER, 1e4).reshape(height, width, 2)
-        return ends.astype(np.float32) - _pixel_indices(height, width)
+        ends = np.where(z.numpy()[:, None] > 0, uv.numpy(), 1e4).reshape(height, width, 2)
+        return ends.astype(np.float32) - np.dstack(pixel_grid((height, width)))
 
     def _color_evidence(self, flow: Flow) -> Map:
         """Returns how much larger the photometric error of `flow` is than that of the measured flow, in proportion."""
@@ -156,8 +156,9 @@ def measure_flow(rgb: UInt8[np.ndarray, "T H W 3"]) -> list[FramePair]:
         # The flow must agree with the backward flow, and with the chained flows of the frames in between.
         step = 1 if first < second else -1
         chained = reduce(chain, (flows[t, t + step] for t in range(first, second, step)))
-        is_consistent = warp.cycle_ok(torch.from_numpy(forward)[None], torch.from_numpy(backward)[None])[0].numpy()
-        is_consistent &= _length(forward - chained) < 2 * _tolerance(_length(chained))  # both may be off by a tolerance
+        is_consistent = warp.round_trip(torch.from_numpy(forward), torch.from_numpy(backward)).is_consistent().numpy()
+        allowed_px = 2 * _tolerance(camera.length(chained))  # both may be off by a tolerance
+        is_consistent &= camera.length(forward - chained) < allowed_px
         pairs.append(FramePair(first=first, second=second, rgb=colors, flow=forward, is_consistent=is_consistent))
     return pairs
 
@@ -192,12 +193,3 @@ def _find_edges(image: Float32[np.ndarray, "H W C"], min_step: float) -> Bool[np
 
 def _tolerance(length: Map) -> Map:
     return np.maximum(MIN_TOLERANCE_PX, RELATIVE_TOLERANCE * length)
-
-
-def _length(flow: Flow) -> Map:
-    return np.sqrt(np.square(flow[..., 0]) + np.square(flow[..., 1]))
-
-
-@cache
-def _pixel_indices(height: int, width: int) -> Flow:
-    return (camera.pixel_centers(height, width).numpy() - camera.CENTER).astype(np.float32)

@@ -183,7 +183,8 @@ def flow_gap(clip: AnnotatedClip, estimated_flow: Flow) -> float:
     Only pixels whose generated flow is forward-backward consistent count, unless there are none.
     """
     assert clip.key_flow is not None
-    is_consistent = warp.cycle_ok(torch.tensor(clip.key_flow.forward), torch.tensor(clip.key_flow.backward)).numpy()
+    trip = warp.round_trip(torch.tensor(clip.key_flow.forward), torch.tensor(clip.key_flow.backward))
+    is_consistent = trip.is_consistent().numpy()
     gap = np.linalg.norm(estimated_flow.forward - clip.key_flow.forward, axis=-1)
     return float(gap[is_consistent].mean() if is_consistent.any() else gap.mean())
 

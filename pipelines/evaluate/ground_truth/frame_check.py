@@ -14,6 +14,7 @@ from ....annotate.datasets import reading
 from ....shared import camera, video
 from ....shared.clip import KEY_STRIDE, Clip
 from ....shared.errors import InputError
+from ....shared.geometry.flow import read
 from ....shared.label_files.clocks import usual_step
 from ....shared.source_map import SourceMap
 from .truth import GroundTruth
@@ -99,8 +100,7 @@ def _compare_frames(clip: Clip, truth: GroundTruth) -> np.ndarray:
         true = np.stack([_shrink(rgb)[is_shown] for rgb in truth.footage.rgb])
     else:
         true = _read_thumbnails(tuple(truth.images), truth.video)[:, is_shown]
-    positions = (uv - camera.CENTER).astype(np.float32)
-    uncropped = (cv2.remap(rgb, positions, None, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE) for rgb in clip.rgb)
+    uncropped = (read(rgb, uv[..., 0], uv[..., 1]) for rgb in clip.rgb)
     errors = [(true - _shrink(rgb)[is_shown]).std(axis=1) for rgb in uncropped]  # a change of brightness is no error
     return np.nan_to_num(errors, nan=np.inf, posinf=np.inf)
 

@@ -16,6 +16,7 @@ from ....annotate.datasets.synthetic import rooms
 from ....shared import camera
 from ....shared.clip import AnnotatedClip
 from ....shared.geometry import metrics, poses
+from ....shared.geometry.flow import read
 from ....train.config import Size
 from ....train.inputs.camera import paths
 from ...generate.generator import ClipGenerator
@@ -103,12 +104,10 @@ def _alignment_step(
     The step reduces the difference between the points' `colors` and the frame's colors at their projections.
     """
     uv = camera.project(p_cam, intrinsics, near=0.1)
-    is_inside = ((uv > 2) & (uv < np.array(frame.shape[1::-1]) - 2)).all(-1)
-    positions = (uv - camera.CENTER).astype(np.float32)[None]
+    u, v = uv.T
+    is_inside = camera.margin(u, v, frame.shape) > 2
     gradient_y, gradient_x = np.gradient(frame, axis=(0, 1))
-    sampled_colors, *gradients = (
-        cv2.remap(image, positions, None, cv2.INTER_LINEAR)[0] for image in (frame, gradient_x, gradient_y)
-    )  # pyright: ignore[reportAttributeAccessIssue]
+    sampled_colors, *gradients = (read(image, u[None], v[None])[0] for image in (frame, gradient_x, gradient_y))
 
     # Differentiate the colors with respect to three rotations and three translations.
     axes = np.eye(3)[:, None]

@@ -14,6 +14,7 @@ from ....shared import camera
 from ....shared.arrays import ARRAYS, ArraySpec, Kind
 from ....shared.clip import AnnotatedClip, Flow, map_arrays
 from ....shared.geometry import distortion
+from ....shared.geometry.flow import read
 from ....shared.labels.tracks.surfaces import BilinearCorners
 from ....shared.source_map import Size, SourceMap
 
@@ -144,8 +145,7 @@ def sample_image(image: np.ndarray, uv: Float[np.ndarray, "H W 2"], interpolatio
     """Samples an image at pixel coordinates with one of OpenCV's interpolations, replicating the border."""
     if image.dtype == bool:  # OpenCV has no Boolean images
         return sample_image(image.view(np.uint8), uv, interpolation).view(bool)
-    positions = np.asarray(uv - camera.CENTER, np.float32)
-    return cv2.remap(image, positions[..., 0], positions[..., 1], interpolation, borderMode=cv2.BORDER_REPLICATE)
+    return read(image, uv[..., 0], uv[..., 1], interpolation)
 
 
 def _map_frames(resample: Callable[[np.ndarray], np.ndarray], frames: np.ndarray) -> np.ndarray:

@@ -8,6 +8,7 @@ from jaxtyping import Bool, Float32, Int, Int32
 from ... import camera
 from ...clip import AnnotatedClip, depth_maps
 from ...errors import InputError
+from ...geometry.round_trip import RoundTrip
 from ...geometry.views import Reprojection
 
 Points = Float32[np.ndarray, "N 3"]
@@ -156,12 +157,12 @@ class Surfaces:
         step = start.mean(start.read(flow))
 
         end = self.corners_on(later, uv + step, owners)
-        errors = end.read(reverse_flow) + step
-        end = end.only(errors[..., 0] ** 2 + errors[..., 1] ** 2 < CYCLE_PX**2)
+        trip = RoundTrip(step, end.read(reverse_flow))
+        end = end.only(trip.error_px < CYCLE_PX)
         return FlowStep(
             uv=uv + step,
             z=end.mean(self.depth(later, end.index)),
-            error_px=np.hypot(*end.mean(errors).T),
+            error_px=np.hypot(*end.mean(trip.gap).T),
             is_followed=(start.share > 0) & (end.share > _MIN_SHARE),
         )
 

@@ -15,9 +15,9 @@ def test_static_pixels_land_where_the_true_flow_ends_and_those_out_of_view_are_m
 
     uv, log_z = views.project(views.upload(to_log(truth.depth.z[:4])), frames, frames + 1)
 
-    ends = np.indices((72, 48)).T + truth.flow.forward
+    ends = np.indices((72, 48)).T + 0.5 + truth.flow.forward
     is_static = ~truth.motion.dynamic[:4] & truth.depth.valid[:4]
-    is_inside = ((ends > -0.5) & (ends < (71.5, 47.5))).all(-1)
+    is_inside = ((ends > 0) & (ends < (72, 48))).all(-1)
     uv = uv.movedim(1, -1).numpy()
     assert (is_static & ~is_inside).any()
     np.testing.assert_allclose(uv[is_static], (ends * is_inside[..., None])[is_static], atol=1e-3)

@@ -78,7 +78,7 @@ def test_refinement_keeps_flow_cycle_consistent_when_the_appearance_changes() ->
 
     forward, backward = torch.from_numpy(Workspace(rgb, model).pairs.get(np.array([(0, 4), (4, 0)])))
 
-    assert warp.cycle_ok(forward[None], backward[None])[0, :, :80].float().mean() > 0.9
+    assert warp.round_trip(forward, backward).is_consistent()[:, :80].float().mean() > 0.9
 
 
 def test_imprecise_flow_is_refined_for_geometry_but_stored_unchanged() -> None:

@@ -12,11 +12,11 @@ from tests.support.labeling import bare, label
 from tests.support.networks.true_masks import TrueMasks, telling
 from worldreel.annotate.datasets.synthetic import worlds
 from worldreel.annotate.datasets.synthetic.raycast import cast, centers
-from worldreel.annotate.flow import warping
 from worldreel.annotate.instances.tracking import iou
 from worldreel.shared import camera
 from worldreel.shared.clip import AnnotatedClip, Instances, RawDepth
-from worldreel.shared.geometry.flow import read
+from worldreel.shared.geometry import stacks
+from worldreel.shared.geometry.flow import pixel_grid, read
 from worldreel.shared.shards import codecs
 
 SIZE = {"frames": 9, "height": 96, "width": 128, "focal": 120.0}
@@ -200,7 +200,7 @@ def test_cloth_with_subpixel_motion_is_dynamic_both_with_and_without_sam(seed: i
     cloth = np.zeros(still.shape, np.int32)
     cloth[:, 10:40, 10:50] = 1
 
-    u, v = warping.pixel_grid(still.shape[1:])
+    u, v = pixel_grid(still.shape[1:])
     phases = u / 9 + 0.7 * np.arange(9)[:, None, None] + rng.uniform(0, 6)
     shifts = (0.3 * np.sin(phases) * cloth).astype(np.float32)
     shades = 1 + 0.1 * np.cos(phases) * cloth
@@ -297,7 +297,7 @@ def test_fast_objects_with_little_texture_stay_dynamic_although_their_flow_is_im
 
     motion = label(clip, until="dynamic").motion
 
-    assert iou(warping.resized_mask(motion.dynamic, truth.shape[1:]), truth.motion.dynamic) > 0.7
+    assert iou(stacks.resized_mask(motion.dynamic, truth.shape[1:]), truth.motion.dynamic) > 0.7
 
 
 def test_the_motion_network_gets_the_intrinsics_of_its_reduced_frames() -> None:

@@ -37,7 +37,7 @@ def film(
 ) -> AnnotatedClip:
     """Fills `mask` with a texture that moves to the right by `speed` pixels in each frame."""
     still = room()
-    paint = np.stack([read(texture, u, v) for u, v in zip(U - speed * TIME, V)])
+    paint = np.stack([read(texture, u + 0.5, v + 0.5) for u, v in zip(U - speed * TIME, V)])
     alpha = opacity * mask[..., None]
     rgb = (1 - alpha) * still.rgb[0] + alpha * paint[..., None]
     steps = np.stack((speed * mask, np.zeros(mask.shape)), -1).astype(np.float32)

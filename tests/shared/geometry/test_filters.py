@@ -30,7 +30,7 @@ CALLS = {
     "sample": lambda: filters.sample(IMAGES, INDICES, POSITIONS),
     "sample bytes": lambda: filters.sample(BYTES, INDICES, POSITIONS),
     "sample the nearest": lambda: filters.sample(WITH_HOLES, INDICES, POSITIONS, nearest=True),
-    "flow_ends": lambda: filters.flow_ends(FLOW),
+    "sample_along": lambda: torch.cat(filters.sample_along(FLOW, [2, 0, 0], IMAGES, GRAY[..., None]), -1),
     "warp_by_homographies": lambda: filters.warp_by_homographies(IMAGES, INDICES, HOMOGRAPHIES),
     "enlarge": lambda: filters.resize(GRAY, (31, 40), cv2.INTER_LINEAR),
     "enlarge by the nearest": lambda: filters.resize(WITH_HOLES, (31, 40), cv2.INTER_NEAREST_EXACT),
@@ -66,6 +66,24 @@ def test_opencv_samples_two_channels_in_steps_of_a_32nd_pixel(monkeypatch: pytes
     monkeypatch.setattr(filters, "_has_opencv", lambda _: False)
 
     torch.testing.assert_close(filters.sample(ramp, INDICES, POSITIONS), by_opencv, atol=1 / 64, rtol=0)
+
+
+@pytest.mark.parametrize("has_opencv", [True, False])
+def test_every_sampler_puts_the_first_pixels_center_at_a_half(
+    has_opencv: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each pixel holds its own center, so a sample must give back the coordinates at which it was taken."""
+    monkeypatch.setattr(filters, "_has_opencv", lambda _: has_opencv)
+    centers = torch.tensor([[[[column + 0.5, row + 0.5, 0] for column in range(17)] for row in range(12)]])
+    uv = 1 + 10 * torch.rand(1, 2, 5, 6, generator=torch.Generator().manual_seed(1))
+    first = np.zeros(1, int)
+    halving = torch.diag(torch.tensor([0.5, 0.5, 1]))[None]
+    inner = np.s_[:, 1:, 1:]
+
+    assert torch.equal(filters.pixel_grid(12, 17, "cpu"), centers[0, ..., :2])
+    torch.testing.assert_close(filters.sample(centers, first, uv)[..., :2], uv.movedim(1, -1))
+    assert torch.equal(filters.sample(centers, first, uv, nearest=True)[..., :2], uv.movedim(1, -1).floor() + 0.5)
+    torch.testing.assert_close(filters.warp_by_homographies(centers, first, halving)[inner], centers[inner] / 2)
 
 
 def test_resized_flow_is_scaled_along_each_axis() -> None:

@@ -66,7 +66,7 @@ def test_forward_backward_error_is_the_flow_mismatch_and_infinite_outside_the_im
     forward[..., 0] = 2.0
     backward[..., 0] = -1.5
 
-    error = warp.cycle_error(forward, backward)
+    error = warp.round_trip(forward, backward).error_px
 
     assert torch.allclose(error[:, :, :4], torch.tensor(0.5))
     assert torch.isinf(error[:, :, 4:]).all()  # 4.5 + 2 is beyond the image's right edge at 6
@@ -79,13 +79,14 @@ def test_forward_backward_check_passes_just_below_its_threshold_and_fails_above(
     forward[..., 0] = 10.0
     for error, kept in ((1.4, True), (1.6, False)):
         backward[..., 0] = error - 10
-        assert warp.cycle_ok(forward, backward)[:, :, :19].unique().tolist() == [kept]
+        assert warp.round_trip(forward, backward).is_consistent()[:, :, :19].unique().tolist() == [kept]
 
 
 def test_forward_backward_check_passes_visible_pixels_and_fails_occluded_ones() -> None:
     size = {"frames": 3, "height": 96, "width": 128, "focal": 120.0}
     clip = scene.clip("many_moving", **size)
     seen = scene.visible("many_moving", **size)
-    ok = warp.cycle_ok(torch.from_numpy(clip.flow.forward), torch.from_numpy(clip.flow.backward)).numpy()
+    trip = warp.round_trip(torch.from_numpy(clip.flow.forward), torch.from_numpy(clip.flow.backward))
+    ok = trip.is_consistent().numpy()
     assert ok[seen].mean() > 0.985  # bilinear backward flow is wrong at the boundaries of dynamic objects
     assert ok[~seen].mean() < 0.5

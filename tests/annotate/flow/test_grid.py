@@ -2,10 +2,10 @@
 
 import numpy as np
 
-from worldreel.annotate.flow import warping
 from worldreel.annotate.flow.frames import ClipFrames
 from worldreel.annotate.flow.grid import FlowGrid
 from worldreel.shared.clip import Flow
+from worldreel.shared.geometry.flow import pixel_grid
 
 
 def follow(forward: np.ndarray, backward: np.ndarray) -> FlowGrid:
@@ -18,7 +18,7 @@ def test_warp_from_downsampled_flow_matches_the_full_resolution_warp() -> None:
     size = (241, 371)
     center = np.float32([185, 120])
     pan = np.float32([1.5, -0.5])
-    offsets = np.dstack(warping.pixel_grid(size)) - center
+    offsets = np.dstack(pixel_grid(size)) - center
     forward = 0.01 * offsets + pan
     backward = (offsets - pan) / 1.01 - offsets
 
