@@ -31,7 +31,7 @@ from .failed_start import EarlierRecipe
 from .options import complete_recipe
 from .scheduling.display import Display
 from .scheduling.scheduler import Scheduler
-from .summary import RETRY_ADVICE, Summary, describe_formats, describe_leftover
+from .summary import RETRY_ADVICE, Summary, describe_formats
 
 
 def annotate(
@@ -265,7 +265,8 @@ def _summarize(
         videos_partly_used=progress.videos_partly_used,
         out=folder_as_given,
         bad_rows=listing.left_out.num_bad_rows,
-        leftover_note=describe_leftover(source_time, recipe.cut, can_redo=can_redo),
+        leftover_share=source_time.leftover / (source_time.total or 1),
+        can_redo=can_redo,
         formats=describe_formats(*shard_statistics.count_formats(target.folder, target.results)),
         cut=recipe.cut,
     )

@@ -15,7 +15,6 @@ from ...shared.shards.clip_formats import SAME_RATE, ClipFormats
 from ...shared.shards.index import SCORE
 from ...shared.shards.row_types import IndexRow
 from ...shared.shards.selection import is_current, iter_row_groups
-from ..dataset.source_time import SourceTime
 
 RETRY_ADVICE = "After fixing the cause, repeat the `annotate` command with `--retry failed`."
 _SEARCHED_SHARDS = 8
@@ -49,8 +48,9 @@ class Summary:
     """The rows of a list that could not be read. They have no row in the index."""
     rows_of_trial: int = 0
     """With a limit on the videos, the number of rows that were read. The bad rows may be any of those."""
-    leftover_note: str = ""
-    """The text of `describe_leftover`."""
+    leftover_share: float = 0.0
+    """The share of the footage that was too short for another clip."""
+    can_redo: bool = False
     formats: list[tuple[str, str]] = field(default_factory=list, compare=False)
     """The table rows of `describe_formats`."""
     cut: Cut = field(default=Cut(), compare=False)
@@ -90,10 +90,16 @@ class Summary:
         if self.screened:
             skipped = number(self.screened, "clip")
             messages.warning(f"Skipped {skipped} as unsuitable for labeling. Run {status_command} to see why.")
-        if _LEFTOVER_ADVICE in self.leftover_note:
-            messages.warning(self.leftover_note)
-        elif self.leftover_note:
-            messages.status(self.leftover_note)
+        if self.leftover_share > _NOTABLE_LEFTOVER:
+            self._report_leftover()
+
+    def _report_leftover(self) -> None:
+        """Says how much footage was too short for another clip. It is a warning if an option would use that footage."""
+        finding = f"{self.leftover_share:.0%} of the footage was left over at the ends of shots."
+        if self.can_redo and _could_use_leftover(self.cut):
+            messages.warning(f"{finding} {_LEFTOVER_ADVICE}")
+        else:
+            messages.status(finding)
 
     def refuse_many_failures(self, undescribed_clips: int = 0) -> None:
         """Raises InputError if more than 1 % of the dataset's videos or clips have failed, in this or earlier commands.
@@ -191,14 +197,6 @@ def describe_formats(formats: ClipFormats, is_sample: bool) -> list[tuple[str, s
     return messages.titled_rows("Format", lines)
 
 
-def describe_leftover(time: SourceTime, cut: Cut, *, can_redo: bool) -> str:
-    """Says how much footage was too short for another clip and how to use it. Returns "" if it is little."""
-    if time.leftover <= _NOTABLE_LEFTOVER * time.total:
-        return ""
-    finding = f"{time.leftover / time.total:.0%} of the footage was left over at the ends of shots."
-
+def _could_use_leftover(cut: Cut) -> bool:
     # Only `all` helps however few frames are left. It divides them and the last clip into two clips of `min_frames`.
-    would_help = cut.rest_mode != "all" and not cut.max_clips_per_shot and 2 * cut.min_frames <= cut.frames + 1
-    if not (would_help and can_redo):
-        return finding
-    return f"{finding} {_LEFTOVER_ADVICE}"
+    return cut.rest_mode != "all" and not cut.max_clips_per_shot and 2 * cut.min_frames <= cut.frames + 1

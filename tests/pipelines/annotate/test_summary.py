@@ -88,7 +88,7 @@ def test_annotate_exits_with_1_until_its_failed_video_is_repaired(
 
 
 def test_the_summary_reports_skipped_and_leftover_footage(capsys: pytest.CaptureFixture[str]) -> None:
-    summary = Summary(videos=2, annotated=1, screened=1, failed=0, videos_partly_used=0, out="o", leftover_note="36%")
+    summary = Summary(videos=2, annotated=1, screened=1, failed=0, videos_partly_used=0, out="o", leftover_share=0.36)
     summary.report()
 
     printed = capsys.readouterr().err
