@@ -30,5 +30,5 @@ FLAGS = Stage(
     uses=("raw_depth", "instances", "dynamic"),
     scores=tuple(f"cameras_{name}" for name in _SCORES),
     is_fallback=True,
-    version=12,
+    version=13,
 )

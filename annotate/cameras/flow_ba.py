@@ -26,7 +26,7 @@ class FlowBA(Annotator):
     uses: ClassVar = ("raw_cameras", "raw_depth", "instances", "dynamic")
     scores: ClassVar = LOST_BETWEEN
     is_fallback: ClassVar[bool] = True
-    version: ClassVar[int] = 17
+    version: ClassVar[int] = 18
     skip_smoke_test: ClassVar[bool] = True
 
     kind: Literal["flow_ba"] = "flow_ba"

@@ -10,7 +10,7 @@ ATTACHED = Stage(
     requires=("flow",),
     uses=("raw_depth", "instances", "dynamic"),
     is_fallback=True,
-    version=9,
+    version=10,
 )
 """Finds the regions that are attached to the camera. Cameras, their flags and the motion masks all read its result."""
 
@@ -21,6 +21,6 @@ GIVEN_CAMERAS = Stage(
     provides=("cameras",),
     requires=("flow", "attached", "raw_cameras"),
     uses=("raw_depth", "instances", "dynamic"),
-    version=4,
+    version=5,
 )
 """Follows a model that takes the place of `FlowBA`, which otherwise tests and refines given cameras itself."""

@@ -20,7 +20,7 @@ class Multiview(Annotator):
     requires: ClassVar = ("flow", "cameras", "camera_flags", "dynamic")
     scores: ClassVar = ("depth_residual_px", "depth_valid", "depth_dynamic")
     is_fallback: ClassVar[bool] = True
-    version: ClassVar[int] = 7
+    version: ClassVar[int] = 8
     skip_smoke_test: ClassVar[bool] = True
 
     kind: Literal["multiview"] = "multiview"

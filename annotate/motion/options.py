@@ -93,7 +93,7 @@ class Motion(Annotator):
             provides=("instances",),
             requires=("flow",),
             is_fallback=True,
-            version=4,
+            version=5,
             options=options(*sam_options, "detector", "long_side_px"),
             licence=self.licence if self.detector == detectors.DEFAULT else self.detector_licence,
             gpus=self.gpus,
