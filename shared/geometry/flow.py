@@ -4,7 +4,7 @@ Importing this module loads no torch, so the workers that cut videos can use it.
 """
 
 from collections.abc import Sequence
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 import cv2
 import numpy as np
@@ -25,6 +25,7 @@ MAX_REMAP_WIDTH = 30_000
 """The number of coordinates per row passed to `cv2.remap`, which needs fewer than 32,767."""
 
 
+@runtime_checkable
 class Steps(Protocol):
     """The flow between adjacent frames of a clip, as its label `Flow` holds it."""
 
