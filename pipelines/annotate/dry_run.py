@@ -8,7 +8,8 @@ from ...shared import files
 from ...shared.process import messages
 from ...shared.shards import undecided
 from .. import recipes, sources
-from . import forecast, given_labels, gpu_memory, preflight
+from ..dataset.progress import Progress
+from . import forecast, given_labels, gpu_memory, preflight, resuming
 from .overview import size
 
 
@@ -21,6 +22,7 @@ def show(
     address: str | None,
     video_folder: str | None = None,
     split: str | None = None,
+    redo: bool = False,
 ) -> None:
     """Prints the output of `annotate --dry-run`: the labeling stages, and a forecast of time, disk and downloads.
 
@@ -65,8 +67,15 @@ def show(
         else:
             rows = estimates + rows
             messages.note(*basis)
-            messages.next_step("repeat the command without `--dry-run` to label the videos")
+            messages.next_step(_suggest_command(out, recipe, redo=redo))
         messages.result("Forecast:", *messages.table(rows))
+
+
+def _suggest_command(out: str, recipe: recipes.AnnotateRecipe, *, redo: bool) -> str:
+    """Says how to start the labeling that was forecast. A folder with clips of other options would refuse it."""
+    if not redo and resuming.find_changed_options(out, recipe) and Progress.find(out).annotated:
+        return f"replace `--dry-run` by `--redo` to relabel {out} with the changed options, or choose a new folder"
+    return "repeat the command without `--dry-run` to label the videos"
 
 
 def _format_stage_table(plan: Plan) -> list[str]:

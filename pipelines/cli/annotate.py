@@ -103,7 +103,7 @@ def annotate(
         if dry_run:
             from ..annotate.dry_run import show
 
-            show(source, out, config, limit=limit, address=address, video_folder=video_folder, split=split)
+            show(source, out, config, limit=limit, address=address, video_folder=video_folder, split=split, redo=redo)
             return
 
         try:

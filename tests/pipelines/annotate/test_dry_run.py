@@ -96,6 +96,19 @@ def test_dry_run_forecasts_from_a_trial_clip_and_later_from_already_labeled_clip
 
 
 @pytest.mark.slow
+def test_dry_run_suggests_redo_only_where_the_command_would_be_refused(videos: Path, tmp_path: Path) -> None:
+    command = ("annotate", videos / "00.mp4", tmp_path / "out", *EMBEDDED)
+    changed = (*command, "--set=cut.max_clips_per_shot=1")
+    worldreel(*command)
+
+    assert "Next: repeat the command without" in terminal_output(*command, "--dry-run")
+    assert "Next: repeat the command without" in terminal_output(*changed, "--dry-run", "--redo")
+    assert "Next: replace `--dry-run` by `--redo`" in terminal_output(*changed, "--dry-run")
+    assert "another recipe" in refusal(*changed)
+    assert "Labeled 1 clip" in terminal_output(*changed, "--redo")
+
+
+@pytest.mark.slow
 @pytest.mark.usefixtures("without_weights")
 def test_dry_run_downloads_no_networks_and_says_that_their_time_is_not_included(videos: Path, tmp_path: Path) -> None:
     (tmp_path / "in").mkdir()
