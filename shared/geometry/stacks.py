@@ -29,8 +29,8 @@ def resized(images: np.ndarray, size: Sequence[int], how: int = cv2.INTER_AREA) 
     if images.shape[1:3] == tuple(size):
         return images
     out = np.empty((len(images), *size, *images.shape[3:]), images.dtype)
-    for image, target in zip(images, out):
-        cv2.resize(image, (size[1], size[0]), target, interpolation=how)
+    for t, image in enumerate(images):
+        out[t] = cv2.resize(image, (size[1], size[0]), interpolation=how)  # OpenCV cannot write int64 in place
     return out
 
 
