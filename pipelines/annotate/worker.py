@@ -284,6 +284,8 @@ class TaskRunner:
             if task.kind != "pack" and _is_gone(self._source):
                 raise files.StorageError(f"{self._source}: is gone") from None
             raise
+        finally:
+            heartbeat.report_stage("")  # the scheduler shows the next task before this process begins it
 
     def _cut(
         self, *, entry: dict[str, Any], to: str, dataset_folder: str | None = None, cache_folder: str | None = None
