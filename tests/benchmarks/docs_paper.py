@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.command import worldreel
+from tests.support.command import terminal_output, worldreel
 from tests.support.miniatures import bedlam, drawing, dynamic_replica, omniworld, point_odyssey, spatialvid
 from tests.support.networks import fake_vipe, scripted, tiny_networks
 from worldreel.curate.checks import Checks
@@ -38,7 +38,12 @@ LABEL = (
     *("flow.variant=S", "depth.precision=float32", "depth.max_side_px=64", "caption.max_tokens=2"),
     *("cameras.python={here}/vipe/bin/python", "cameras.weights_dir={here}/weights", "caption.model={here}/captioner"),
 )
-CURATE = (*(f"checks.{name}=null" for name in Checks.model_fields), "duplicates=null", "report.previews=0")
+CURATE = (
+    *(f"checks.{name}=null" for name in Checks.model_fields),
+    "duplicates=null",
+    "report.previews=0",
+    "splits.test=0",
+)
 """No check would pass the labels of random networks."""
 TRAIN = (
     *("model.base=tiny", "model.decoder=tiny", "model.text={kind: bytes, length: 16, dtype: float32}"),
@@ -92,13 +97,10 @@ def _smaller(arguments: list[str], here: Path) -> list[str]:
             options = [option.format(here=here) for option in LABEL]
         case ["config", "train", *_]:
             options = TRAIN
-        case ["curate", name]:
-            options = (
-                *CURATE,
-                f"splits.validation={0.5 * (name == 'spatialvid')}",
-                "splits.test=0",
-                "evaluation_clips=2",
-            )
+        case ["curate", "spatialvid"]:
+            return _hold_out_half("spatialvid")
+        case ["curate", _]:
+            options = (*CURATE, "splits.validation=0")
         case ["evaluate", *_]:
             options = ["flow.kind=dis"]  # it labels twenty clips in a third of the time
         case ["annotate", *_]:
@@ -106,6 +108,15 @@ def _smaller(arguments: list[str], here: Path) -> list[str]:
         case _:
             options = ()
     return [f"--set={option}" for option in options]
+
+
+def _hold_out_half(dataset: str) -> list[str]:
+    """Returns options with which `curate` holds out two of four scenes. FID needs two, and their paths decide."""
+    for seed in range(100):
+        options = [f"--set={option}" for option in (*CURATE, "splits.validation=0.5", f"splits.seed={seed}")]
+        if "2 train, 2 validation" in terminal_output("curate", dataset, *options, "--dry-run"):
+            return options
+    raise AssertionError("no seed holds out two scenes")
 
 
 def _write_datasets(data: Path, patch: pytest.MonkeyPatch) -> None:
