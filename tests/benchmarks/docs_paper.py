@@ -135,7 +135,7 @@ def _write_datasets(data: Path, patch: pytest.MonkeyPatch) -> None:
     for name, miniature in writers.items():
         miniature.write(data / name)
 
-    for seed in range(4):
+    for seed in range(4, 8):  # the other datasets show the scene 3, which must not be held out
         patch.setattr(drawing, "true", lambda seed=seed, **_: render_clip(seed=seed))
         patch.setattr(spatialvid, "UUID", f"video-{seed}")
         spatialvid.write(data / "video")
