@@ -71,7 +71,8 @@ def check(page: Path, here: Path) -> None:
         results = json.loads((here / f"{test_set}.json").read_text())
         columns = {*report.QUALITY, *report.GEOMETRY} - {"object dynamic"}  # noise has no reliable flow
         missing = {arm: columns - result["total"].keys() for arm, result in results.items()}
-        assert list(missing.values()) == [set()] * 5, missing
+        assert missing.pop(f"{test_set}/base_finetuned") <= {*report.GEOMETRY}  # it has no trained decoder
+        assert list(missing.values()) == [set()] * 4, missing
 
 
 def _run(script: str, here: Path) -> None:
