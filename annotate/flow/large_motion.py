@@ -46,7 +46,8 @@ def recover(first: Gray, second: Gray, flow: Field, search: Callable[[Gray, Gray
     # What has left the frame matches nothing, so its first flow must also be good to stay.
     error, retried_error = (photometric.error(first, second, field) for field in (flow, retried))
     has_left = ((target < 0) | (target > (width - 1, height - 1))).any(-1)
-    stays = np.where(has_left, photometric.agreement(first, second, flow) > _MIN_AGREEMENT, error <= retried_error)
+    is_good = photometric.agreement(error, photometric.contrast_of(first)) > _MIN_AGREEMENT
+    stays = np.where(has_left, is_good, error <= retried_error)
     stays = cv2.medianBlur(stays.view(np.uint8), 2 * photometric.WINDOW_PX + 1) > 0
     merged = np.where(stays[..., None], flow, retried)
     return merged if _measure_agreement(first, second, merged) > agreement else flow
@@ -55,8 +56,9 @@ def recover(first: Gray, second: Gray, flow: Field, search: Callable[[Gray, Gray
 def _measure_agreement(first: Gray, second: Gray, flow: Field) -> float:
     small_first, small_second = (_reduce(image, _TEST_SIDE_PX) for image in (first, second))
     (small_flow,) = filters.resize_flow(filters.as_batch(flow), small_first.shape).numpy()
-    agreement = photometric.agreement(small_first, small_second, small_flow)
-    return float(np.average(agreement, weights=photometric.contrast(filters.as_batch(small_first))[0].numpy()))
+    contrast = photometric.contrast_of(small_first)
+    agreement = photometric.agreement(photometric.error(small_first, small_second, small_flow), contrast)
+    return float(np.average(agreement, weights=contrast))
 
 
 def _reduce(image: Gray, long_side_px: int) -> UInt8[np.ndarray, "h w"]:

@@ -318,7 +318,8 @@ class PairFlows:
         """Returns the photometric confidence of each flow vector of a forward pair, from 0 to 1."""
         pair = first, last
         if pair not in self._agreement:
-            agreement = photometric.agreement(self._gray[first], self._gray[last], self._fields[pair])
+            errors = photometric.error(self._gray[first], self._gray[last], self._fields[pair])
+            agreement = photometric.agreement(errors, photometric.contrast_of(self._gray[first]))
             self._agreement[pair] = agreement * (self._uncertainty.get(pair, np.float32(0)) < MAX_UNCERTAINTY)
         return self._agreement[pair]
 

@@ -24,8 +24,7 @@ Indices = int | Int[np.ndarray, "..."]
 
 def error(first: Gray, second: Gray, flow: Field) -> Map:
     """Returns the photometric error of flow, in gray levels, ignoring changes of brightness."""
-    difference = read_along(second.astype(np.float32), flow) - first
-    return contrast(filters.as_batch(difference))[0].numpy()
+    return contrast_of(read_along(second.astype(np.float32), flow) - first)
 
 
 def contrast(images: Maps) -> Maps:
@@ -33,9 +32,13 @@ def contrast(images: Maps) -> Maps:
     return filters.deviation(images, WINDOW_PX).add_(NOISE)
 
 
-def agreement(first: Gray, second: Gray, flow: Field) -> Map:
+def contrast_of(image: Gray | Map) -> Map:
+    return contrast(filters.as_batch(image))[0].numpy()
+
+
+def agreement(errors: Map, contrasts: Map) -> Map:
     """Scores each flow vector: near 1 if its two patches match, and near 0 if their error is twice their contrast."""
-    relative = error(first, second, flow) / (contrast(filters.as_batch(first))[0].numpy() + 4 * NOISE)
+    relative = errors / (contrasts + 4 * NOISE)
     return np.exp(-(relative**2))
 
 

@@ -13,7 +13,6 @@ from itertools import pairwise
 
 import cv2
 import numpy as np
-import torch
 from jaxtyping import Bool, Float32, Int32, UInt8
 
 from ...shared.geometry import filters, stacks
@@ -127,10 +126,11 @@ class Tracker:
 
     def ids(self, tracks: Sequence[Track], size: Sequence[int]) -> Int32[np.ndarray, "T H W"]:
         """Renders the tracks as an instance ID map for every frame. IDs count from 1, and 0 is the background."""
+        background = np.zeros((len(self._rgb), *size), np.int32)
         if not tracks:
-            return np.zeros((len(self._rgb), *size), np.int32)
+            return background
         upload = partial(filters.upload, device=self._frames.device)
-        ids = torch.zeros(len(self._rgb), *size, dtype=torch.int32, device=self._frames.device)
+        ids = upload(background)
 
         # The logits are upsampled before they are compared, so that boundaries are smooth.
         for t in self.keyframes:

@@ -15,7 +15,7 @@ from torch import Tensor
 
 from .. import camera
 from . import warp
-from .flow import FlowEnds, read
+from .flow import read, read_along
 from .nearest import box_of
 
 Device = torch.device | str
@@ -89,10 +89,10 @@ def sample_along(
         return [sample(stack, np.asarray(indices), ends) for stack in images]
 
     results = [stack.new_empty(*flow.shape[:3], stack.shape[-1]) for stack in images]
-    for n, t in enumerate(indices):
-        ends = FlowEnds(flow[n].numpy())
-        for stack, result in zip(images, results):
-            ends.read(stack[t].numpy(), result[n].numpy())
+    for stack, result in zip(images, results):
+        source = stack.numpy()
+        for t, field, out in zip(indices, flow.numpy(), result.numpy()):
+            read_along(source[t], field, out)
     return results
 
 

@@ -3,6 +3,7 @@
 Importing this module loads no torch, so the workers that cut videos can use it.
 """
 
+import functools
 from collections.abc import Sequence
 from typing import Protocol, runtime_checkable
 
@@ -50,8 +51,13 @@ def read(
     out: np.ndarray | None = None,
 ) -> Num[np.ndarray, "..."]:
     """Samples an image at any number of coordinates, with the border replicated."""
-    columns, rows = (np.asarray(coordinate - camera.CENTER, np.float32) for coordinate in (u, v))
-    return _remap(image, columns, rows, interpolation, out)
+    if u.shape[1] > MAX_REMAP_WIDTH:
+        parts = [np.s_[:, start : start + MAX_REMAP_WIDTH] for start in range(0, u.shape[1], MAX_REMAP_WIDTH)]
+        return np.concatenate([read(image, u[part], v[part], interpolation) for part in parts], 1, out)
+
+    columns = np.asarray(u - camera.CENTER, np.float32)
+    rows = np.asarray(v - camera.CENTER, np.float32)
+    return cv2.remap(image, columns, rows, interpolation, out, cv2.BORDER_REPLICATE)
 
 
 def nearest_values(image: np.ndarray, at: Coordinates) -> np.ndarray:
@@ -59,21 +65,9 @@ def nearest_values(image: np.ndarray, at: Coordinates) -> np.ndarray:
     return read(image, *at, cv2.INTER_NEAREST)
 
 
-class FlowEnds:
-    """The positions at which the flow of each pixel ends, for sampling several images there."""
-
-    def __init__(self, flow: Field) -> None:
-        self._columns, self._rows = (np.asarray(plane) for plane in cv2.split(flow))
-        self._columns += np.arange(flow.shape[1], dtype=np.float32)
-        self._rows += np.arange(flow.shape[0], dtype=np.float32)[:, None]
-
-    def read(self, image: Num[np.ndarray, "H W *C"], out: np.ndarray | None = None) -> Num[np.ndarray, "..."]:
-        return _remap(image, self._columns, self._rows, cv2.INTER_LINEAR, out)
-
-
-def read_along(image: Num[np.ndarray, "H W *C"], flow: Field) -> Num[np.ndarray, "H W *C"]:
+def read_along(image: Num[np.ndarray, "H W *C"], flow: Field, out: np.ndarray | None = None) -> Num[np.ndarray, "..."]:
     """Samples an image where the flow of each pixel ends."""
-    return FlowEnds(flow).read(image)
+    return cv2.remap(image, flow + _indices(*flow.shape[:2]), None, cv2.INTER_LINEAR, out, cv2.BORDER_REPLICATE)
 
 
 def chain(first: Field, second: Field) -> Field:
@@ -114,12 +108,7 @@ def _field(flow: Steps, t: int, sign: int) -> Field:
     return flow.forward[t] if sign > 0 else flow.backward[t - 1]
 
 
-def _remap(
-    image: np.ndarray, columns: np.ndarray, rows: np.ndarray, interpolation: int, out: np.ndarray | None = None
-) -> np.ndarray:
-    """Samples an image at fractional array indices, which are OpenCV's coordinates."""
-    if columns.shape[1] <= MAX_REMAP_WIDTH:
-        return cv2.remap(image, columns, rows, interpolation, out, cv2.BORDER_REPLICATE)
-
-    parts = [np.s_[:, start : start + MAX_REMAP_WIDTH] for start in range(0, columns.shape[1], MAX_REMAP_WIDTH)]
-    return np.concatenate([_remap(image, columns[part], rows[part], interpolation) for part in parts], 1, out)
+@functools.lru_cache(8)
+def _indices(height: int, width: int) -> Field:
+    """Returns the column and row of each pixel, which are OpenCV's coordinates."""
+    return np.dstack(pixel_grid((height, width))) - camera.CENTER

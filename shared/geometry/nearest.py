@@ -26,9 +26,7 @@ def nearest(known: Mask, wanted: Mask, within_px: float = np.inf) -> tuple[Indic
     Returns the (rows, columns) of the wanted pixels that have a match within `within_px`, and those of their matches.
     Without a limit, a known pixel in or near the bounding box of the wanted ones is preferred to any other.
     """
-    box = box_of(wanted, MARGIN_PX if np.isinf(within_px) else int(within_px))
-    if np.isinf(within_px) and not known[box].any():
-        box = np.s_[0:, 0:]
+    box = _find_search_box(known, wanted, within_px)
     known = known[box]
     wanted = np.flatnonzero(wanted[box])
 
@@ -44,3 +42,14 @@ def nearest(known: Mask, wanted: Mask, within_px: float = np.inf) -> tuple[Indic
     wanted = wanted[distance.ravel()[wanted] < within_px]
     number = np.asarray(label.ravel()[wanted], np.intp) - 1  # labels count the known pixels from 1, row by row
     return indices(wanted), indices(np.flatnonzero(known)[number])
+
+
+def _find_search_box(known: Mask, wanted: Mask, within_px: float) -> tuple[slice, slice]:
+    """Returns the part of the image that `nearest` must search."""
+    if np.isinf(within_px):
+        box = box_of(wanted, MARGIN_PX)
+        return box if known[box].any() else np.s_[0:, 0:]
+
+    near_wanted, near_known = (box_of(mask, int(within_px)) for mask in (wanted, known))
+    rows, columns = (slice(max(a.start, b.start), min(a.stop, b.stop)) for a, b in zip(near_wanted, near_known))
+    return rows, columns

@@ -26,3 +26,13 @@ def test_a_far_pixel_is_found_unless_the_distance_is_limited() -> None:
     assert np.ravel(nearest(known, wanted)).tolist() == [60, 80, 2, 3]
     assert not np.size(nearest(known, wanted, 20.0))
     assert not np.size(nearest(np.zeros_like(known), wanted))
+
+
+@pytest.mark.parametrize("within_px", [3.5, 4.0])
+def test_a_limited_search_reaches_as_far_on_every_side_of_a_small_mask(within_px: float) -> None:
+    known = np.zeros((30, 40), bool)
+    known[10:14, 20:23] = True
+
+    (rows, columns), _ = nearest(known, ~known, within_px)
+
+    assert (rows.min(), rows.max(), columns.min(), columns.max()) == (7, 16, 17, 25)
