@@ -72,7 +72,7 @@ class PosedFrames:
         uv, z_ratio = pixels.project(log_z.flatten(-2).neg().exp_())
 
         # NaN marks what is out of view, because on a CPU masks would take several times as long.
-        margin = camera.margin(*uv.unbind(-1), self.size)
+        margin = camera.margin(uv[..., 0], uv[..., 1], self.size)
         nan_if_unseen = _zero_if_positive(margin.minimum(z_ratio - NEAR_Z))
         uv = (uv.mT + nan_if_unseen[..., None, :]).nan_to_num_(0).unflatten(-1, self.size)
         return uv, z_ratio.clamp(min=NEAR_Z).log_().add_(nan_if_unseen).unflatten(-1, self.size).add_(log_z)

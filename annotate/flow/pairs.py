@@ -244,9 +244,8 @@ class PairFlows:
         for step in steps:
             field = self._upload(self._fields[step])
             if uncertainty is not None and step in self._uncertainty:
-                field, of_step = filters.sample_along(
-                    total, [0], field, self._upload(self._uncertainty[step][..., None])
-                )
+                of_step = self._upload(self._uncertainty[step][..., None])
+                field, of_step = filters.sample_along(total, [0], field, of_step)
                 uncertainty = uncertainty.maximum(of_step[..., 0])
             else:
                 (field,) = filters.sample_along(total, [0], field)
@@ -292,7 +291,7 @@ class PairFlows:
         flow = ends - points
         error = RoundTrip(flow, back).error_px
         confidence = trust * torch.exp(-((error / (0.5 + 0.02 * camera.length(flow))) ** 2))
-        inside = camera.margin(*ends.unbind(-1), self.size) > 1
+        inside = camera.margin(ends[..., 0], ends[..., 1], self.size) > 1
         return Matches(flow, confidence * inside, error, uncertainty)
 
     def _track_points(self, steps: tuple[Pair, ...], cache: dict[tuple[Pair, ...], _TrackedPoints]) -> _TrackedPoints:

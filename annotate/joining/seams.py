@@ -40,9 +40,8 @@ def find_consistent(flow: Flow) -> Bool[np.ndarray, "H W"]:
 
     from ...shared.geometry import warp
 
-    return (
-        warp.round_trip(torch.from_numpy(flow.forward[0]), torch.from_numpy(flow.backward[0])).is_consistent().numpy()
-    )
+    trip = warp.round_trip(torch.from_numpy(flow.forward[0]), torch.from_numpy(flow.backward[0]))
+    return trip.is_consistent().numpy()
 
 
 def find_matches(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow, *, with_depth: bool) -> SeamMatches:

@@ -129,7 +129,8 @@ class FlowTracker:
 
 
 def is_in_bounds(uv: Float32[Tensor, "*batch 2 h w"]) -> Bool[Tensor, "*batch h w"]:
-    return camera.margin(*uv.unbind(-3), uv.shape[-2:]) > 0
+    u, v = uv.unbind(-3)
+    return camera.margin(u, v, uv.shape[-2:]) > 0
 
 
 def length(vectors: Float32[Tensor, "*batch 2 h w"]) -> Float32[Tensor, "*batch h w"]:

@@ -76,7 +76,7 @@ def sample(
     how = cv2.INTER_NEAREST if nearest else cv2.INTER_LINEAR
     out = result.numpy()
     for n, t in np.ndenumerate(indices):
-        read(source[t], *at[n], how, out[n])
+        read(source[t], at[n][0], at[n][1], how, out[n])
     return result
 
 

@@ -42,7 +42,7 @@ def sample(
 
 def in_bounds(uv: Float[Tensor, "*points 2"], height: int, width: int) -> Bool[Tensor, "*points"]:
     """Marks the positions inside the image, including its border. NaN counts as outside."""
-    return camera.margin(*uv.unbind(-1), (height, width)) >= 0
+    return camera.margin(uv[..., 0], uv[..., 1], (height, width)) >= 0
 
 
 def targets(flow: Float[Tensor, "*batch H W 2"]) -> Float[Tensor, "*batch H W 2"]:
